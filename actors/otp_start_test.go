@@ -115,7 +115,7 @@ func loopStartFail(t *testing.T, way starting, init func(*actors.Context) error,
 }
 
 // When Init ignores the start or stops, the name is free by the time the start returns, a hundred times in a row.
-func TestOTP_otp_7669(t *testing.T) {
+func TestOTP_otp_7669_AFailedStartFreesItsName(t *testing.T) {
 	sys := newSystem(t)
 	_, starter := start(t, sys, false)
 	for _, want := range []error{actors.ErrIgnore, errStopped} {
@@ -133,7 +133,7 @@ func TestOTP_otp_7669(t *testing.T) {
 
 // In OTP a process can enter gen_server's loop by itself (enter_loop), and then works like one started by gen_server
 // and hears of its parent's end. In Go, whatever a process wants to do first goes into Init, so this case tests an Init
-// that does things, with and without a name and a limit. TestOTP_otp_5854 covers entering under a name that the process
+// that does things, with and without a name and a limit. TestOTP_otp_5854_AStartUnderATakenNameFails covers entering under a name that the process
 // does not hold.
 func TestOTP_spec_init(t *testing.T) {
 	for name, opts := range map[string][]actors.StartOption{
@@ -169,7 +169,7 @@ func TestOTP_spec_init(t *testing.T) {
 
 // A start under a name that another process holds fails, whoever that is, even the parent, and the holder keeps the
 // name.
-func TestOTP_otp_5854(t *testing.T) {
+func TestOTP_otp_5854_AStartUnderATakenNameFails(t *testing.T) {
 	sys := newSystem(t)
 	probe, parent := start(t, sys, true, actors.WithName("armitage"))
 	for _, way := range starts {

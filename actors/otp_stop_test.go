@@ -27,14 +27,14 @@ func stopped(t *testing.T, find func() *actors.PID, probe *actortest.Probe, reas
 }
 
 // Stop by pid returns when the process is dead; for a dead one it gives NoProcess.
-func TestOTP_stop1(t *testing.T) {
+func TestOTP_stop1_StopWaitsUntilTheProcessIsDead(t *testing.T) {
 	sys := newSystem(t)
 	probe, pid := start(t, sys, false)
 	stopped(t, func() *actors.PID { return pid }, probe, nil, actors.Normal)
 }
 
 // Stop with other reasons and no time limit.
-func TestOTP_stop2(t *testing.T) {
+func TestOTP_stop2_StopPassesItsReasonOn(t *testing.T) {
 	sys := newSystem(t)
 	for _, reason := range []error{actors.Shutdown, errBoom, actors.ShutdownWith(errBoom)} {
 		probe, pid := start(t, sys, false)
@@ -44,7 +44,7 @@ func TestOTP_stop2(t *testing.T) {
 
 // In OTP a stop with an invalid timeout raises, and the server stays alive. Here the limit is a context, and the worst
 // case is one that has already ended.
-func TestOTP_stop3(t *testing.T) {
+func TestOTP_stop3_StopWithAnEndedContextDoesNothing(t *testing.T) {
 	sys := newSystem(t)
 	probe, pid := start(t, sys, false)
 	ctx, cancel := context.WithCancelCause(t.Context())
@@ -56,14 +56,14 @@ func TestOTP_stop3(t *testing.T) {
 }
 
 // Stop by registered name; the second time nobody has it.
-func TestOTP_stop4(t *testing.T) {
+func TestOTP_stop4_AProcessIsStoppedByName(t *testing.T) {
 	sys := newSystem(t)
 	probe, _ := start(t, sys, false, actors.WithName("to_stop"))
 	stopped(t, func() *actors.PID { return sys.Whereis("to_stop") }, probe, nil, actors.Normal)
 }
 
 // Stop by name and node. A process knows its System, so it can look up names there.
-func TestOTP_stop5(t *testing.T) {
+func TestOTP_stop5_AProcessLooksUpNamesInItsSystem(t *testing.T) {
 	sys := newSystem(t)
 	probe, _ := start(t, sys, false, actors.WithName("to_stop"))
 	_, stopper := start(t, sys, false)
@@ -78,7 +78,7 @@ func TestOTP_stop5(t *testing.T) {
 
 // Stop by a name in another registry (via). Here each System is one: a process with the same name in another System is
 // not stopped.
-func TestOTP_stop7(t *testing.T) {
+func TestOTP_stop7_StopByNameSparesOtherSystems(t *testing.T) {
 	sys, other := newSystem(t), newSystem(t)
 	probe, _ := start(t, sys, false, actors.WithName("to_stop"))
 	bystander, pid := start(t, other, false, actors.WithName("to_stop"))
@@ -89,7 +89,7 @@ func TestOTP_stop7(t *testing.T) {
 }
 
 // A server without Terminate that stops keeps the reason of the stop.
-func TestOTP_undef_terminate1(t *testing.T) {
+func TestOTP_undef_terminate1_AStopKeepsItsReason(t *testing.T) {
 	sys := newSystem(t)
 	for _, reason := range []error{actors.Normal, errStopped} {
 		pid, err := sys.Start(t.Context(), struct{ actors.Base }{})
@@ -100,7 +100,7 @@ func TestOTP_undef_terminate1(t *testing.T) {
 }
 
 // A server without Terminate that crashes keeps the reason of the crash.
-func TestOTP_undef_terminate2(t *testing.T) {
+func TestOTP_undef_terminate2_ACrashKeepsItsReason(t *testing.T) {
 	sys := newSystem(t)
 	pid, err := sys.Start(t.Context(), crashing{})
 	require.NoError(t, err)

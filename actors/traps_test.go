@@ -152,7 +152,7 @@ func TestTrap_E13(t *testing.T) {
 }
 
 // E18: on a name conflict the new actor's code has already run, and an old PID reaches a new process of the same name.
-// Here a start under a taken name runs none of the process's code (TestOTP_otp_5854), and a PID is one incarnation.
+// Here a start under a taken name runs none of the process's code (TestOTP_otp_5854_AStartUnderATakenNameFails), and a PID is one incarnation.
 func TestTrap_E18(t *testing.T) {
 	sys := newSystem(t)
 	_, old := start(t, sys, false, actors.WithName("x"))

@@ -225,7 +225,7 @@ func (s *script) crashedWithEndOf(vb uint16) UnexpectedStreamEnd {
 	return *end
 }
 
-func TestRule3EndWithAnOpaqueNeverSeenCrashesAnAdd(t *testing.T) {
+func TestAStreamEndWithAnUnknownOpaqueCrashesAPendingAdd(t *testing.T) {
 	s := newScript(t)
 	s.call(opAdd, 17)
 	s.streamReq(17, 5)

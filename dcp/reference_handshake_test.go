@@ -20,7 +20,7 @@ import (
 // nothing. It is retried, and a call that waits for the replication is told why it isn't up.
 
 // Differs: both ends connect at the same time, and the agent's name is another one.
-func TestReference_s0(t *testing.T) {
+func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		for node, end := range map[string]struct {
@@ -104,7 +104,7 @@ func without(refused mcbp.Feature) reply {
 }
 
 // Differs: nothing dies.
-func TestReference_s0d(t *testing.T) {
+func TestReference_s0d_AMissingFeatureFailsTheHandshake(t *testing.T) {
 	handshakeFails(t, "n1", mcbp.OpHello, without(mcbp.FeatureXattr), kv.StepHello, func(err error) {
 		var missing *kv.FeatureError
 		require.ErrorAs(t, err, &missing)
@@ -113,7 +113,7 @@ func TestReference_s0d(t *testing.T) {
 }
 
 // Differs if only the consumer refuses: the producer's connection is closed and reopened without the feature.
-func TestReference_s0e(t *testing.T) {
+func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		for _, n := range s.nodes {
 			n.on(mcbp.OpHello, without(mcbp.FeatureSnappy))
@@ -155,7 +155,7 @@ func TestReference_s0e(t *testing.T) {
 
 // Differs: a producer that never answers costs one attempt after another. What the consumer sends meanwhile waits in
 // its socket.
-func TestReference_s0j(t *testing.T) {
+func TestReference_s0j_AnUnansweredOpenTimesOutAndIsRetried(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		n := s.nodes["n0"]
 		n.on(mcbp.OpDCPOpen, silent)

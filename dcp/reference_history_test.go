@@ -36,7 +36,7 @@ const (
 
 // No. 1: a STREAM_END in every state of the vbucket and at every point of its setup, with every possible opaque and
 // reason.
-func TestHistory_1(t *testing.T) {
+func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 	const (
 		earlier = 1 // the opaque of a stream of vb 7 that was closed
 		own     = 2
@@ -166,7 +166,7 @@ func TestHistory_1(t *testing.T) {
 }
 
 // No. 4: pending adds, pending closes or a silent producer must not delay a stop, and no stream may be left.
-func TestHistory_4(t *testing.T) {
+func TestHistory_4_PendingRequestsDoNotDelayAStop(t *testing.T) {
 	t.Run("closes under way", func(t *testing.T) {
 		s := newScript(t)
 		for vb := range uint16(6) {
@@ -196,7 +196,7 @@ func TestHistory_4(t *testing.T) {
 }
 
 // No. 5: a dead node that never answers a close must not delay work with healthy nodes.
-func TestHistory_5(t *testing.T) {
+func TestHistory_5_ADeadNodeDoesNotDelayHealthyOnes(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		closing := s.apply(-1)
@@ -215,7 +215,7 @@ func TestHistory_5(t *testing.T) {
 }
 
 // No. 6: which side is told to close, and when.
-func TestHistory_6(t *testing.T) {
+func TestHistory_6_AStopDoesNotWaitForTheProducer(t *testing.T) {
 	for name, is := range map[string]struct {
 		end              func(*stage)
 		consumer, atOnce bool
@@ -247,7 +247,7 @@ func TestHistory_6(t *testing.T) {
 }
 
 // No. 7: every way to stop has a time limit, and then kills.
-func TestHistory_7(t *testing.T) {
+func TestHistory_7_EveryStopHasATimeout(t *testing.T) {
 	for name, end := range map[string]func(*stage) error{
 		"planned": func(s *stage) error { return s.manager.Shut(s.ctx) },
 		"fence":   func(s *stage) error { return s.manager.Fence(s.ctx, 0, "n0") },
@@ -267,7 +267,7 @@ func TestHistory_7(t *testing.T) {
 
 // No. 8: a caller also hears of it when TLS breaks. Rows h1, h3, h5 and g5 are the other ways in which a connection can
 // end.
-func TestHistory_8(t *testing.T) { brokenTLS(t, RoleConsumer) }
+func TestHistory_8_CallersLearnOfABrokenTLSConnection(t *testing.T) { brokenTLS(t, RoleConsumer) }
 
 func brokenTLS(t *testing.T, role string) {
 	t.Helper()
@@ -341,7 +341,7 @@ func onStageWhereOneHangs(t *testing.T, node string, story func(s *stage, step s
 }
 
 // No. 9: a node that hangs while connecting must not delay anybody else.
-func TestHistory_9(t *testing.T) {
+func TestHistory_9_AHangingHandshakeDelaysNoOtherReplication(t *testing.T) {
 	onStageWhereOneHangs(t, "n0", func(s *stage, step string) {
 		stuck := s.apply(0)
 		next(s, s.nodes["n1"].opened)
@@ -364,7 +364,7 @@ func TestHistory_9(t *testing.T) {
 }
 
 // No. 9, when the hanging node is the consumer of all replications.
-func TestHistory_9_TheConsumerHangs(t *testing.T) {
+func TestHistory_9_CallsTimeOutIfTheConsumersHandshakeHangs(t *testing.T) {
 	onStageWhereOneHangs(t, "n1", func(s *stage, step string) {
 		limits := Limits{}.withDefaults()
 		since := time.Now()
@@ -391,7 +391,7 @@ func TestHistory_9_TheConsumerHangs(t *testing.T) {
 }
 
 // No. 9: a stop does not wait for a handshake either.
-func TestHistory_9_Stopping(t *testing.T) {
+func TestHistory_9_AStopDoesNotWaitForAHandshake(t *testing.T) {
 	for _, node := range []string{"n0", "n1"} {
 		for name, stop := range map[string]func(*stage) error{
 			"Shut": func(s *stage) error { return s.manager.Shut(s.ctx) },
@@ -415,7 +415,7 @@ func TestHistory_9_Stopping(t *testing.T) {
 }
 
 // No. 10: the status is available while a takeover is stuck.
-func TestHistory_10(t *testing.T) {
+func TestHistory_10_TheStatusAnswersWhileATakeoverHangs(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		s.takeover(3)
@@ -427,7 +427,7 @@ func TestHistory_10(t *testing.T) {
 }
 
 // No. 11: whichever of several replications fails, the error names the vbucket and the node.
-func TestHistory_11(t *testing.T) {
+func TestHistory_11_ErrorsNameTheVBucketAndTheNode(t *testing.T) {
 	producers := []string{"n1", "n2", "n3"}
 	for bad := range producers {
 		d := newDesk(t)
@@ -455,7 +455,7 @@ func TestHistory_11(t *testing.T) {
 }
 
 // No. 12: peers that don't read can't keep a process or its sockets alive.
-func TestHistory_12(t *testing.T) {
+func TestHistory_12_PeersThatDoNotReadCannotPreventAnExit(t *testing.T) {
 	deaf := func(s *stage) {
 		for _, n := range s.nodes {
 			n.deaf = true
@@ -485,7 +485,7 @@ func TestHistory_12(t *testing.T) {
 }
 
 // No. 33: a producer that can't read its own data has a reason code for that. It is a failure like any other.
-func TestHistory_33(t *testing.T) {
+func TestHistory_33_AFailedBackfillIsNotIgnored(t *testing.T) {
 	s := newScript(t)
 	s.live(1, 1)
 	s.call(opAdd, 2)
@@ -498,7 +498,7 @@ func TestHistory_33(t *testing.T) {
 }
 
 // No. 35: flow control is between the two engines.
-func TestHistory_35(t *testing.T) {
+func TestHistory_35_FlowControlIsRelayedUnchanged(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		for range 3 {
@@ -515,7 +515,7 @@ func TestHistory_35(t *testing.T) {
 }
 
 // No. 36: a vbucket that can't be streamed does no harm to the connection.
-func TestHistory_36(t *testing.T) {
+func TestHistory_36_OneRefusedVBucketDoesNotCloseTheConnection(t *testing.T) {
 	for _, status := range []mcbp.Status{mcbp.StatusNotMyVBucket, mcbp.StatusKeyExists, mcbp.StatusKeyNotFound} {
 		onStage(t, nil, func(s *stage) {
 			s.up(0)
@@ -529,7 +529,7 @@ func TestHistory_36(t *testing.T) {
 }
 
 // No. 37: a late answer can't match a newer request, because its opaque is not reused for a while.
-func TestHistory_37(t *testing.T) {
+func TestHistory_37_ALateAnswerCannotMatchANewerRequest(t *testing.T) {
 	s := newScript(t)
 	s.call(opAdd, 7)
 	late := answerTo(s.last(relay.Consumer, mcbp.OpDCPAddStream, 7), mcbp.StatusSuccess)

@@ -49,7 +49,7 @@ func broken(s *stage, role string, inFlight func() <-chan error, hangUp func()) 
 }
 
 // Differs: the caller always gets the same kind of error, and the connections are restarted by themselves.
-func TestReference_0_direct(t *testing.T) {
+func TestReference_0_direct_AClosedProducerSocketEndsCallsToTheConsumer(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		s.quiet()
@@ -68,7 +68,7 @@ func TestReference_0_direct(t *testing.T) {
 	})
 }
 
-func TestReference_h3(t *testing.T) {
+func TestReference_h3_AResetByTheConsumerFailsPendingAdds(t *testing.T) {
 	onTCP(t, func(s *stage) {
 		broken(s, RoleConsumer, func() <-chan error { return s.apply(0, 1) }, func() {
 			require.NoError(t, s.c.raw.(*net.TCPConn).SetLinger(0))
@@ -77,7 +77,7 @@ func TestReference_h3(t *testing.T) {
 	})
 }
 
-func TestReference_h5(t *testing.T) {
+func TestReference_h5_AHalfCloseByTheProducerFailsPendingAdds(t *testing.T) {
 	onTCP(t, func(s *stage) {
 		broken(s, RoleProducer, func() <-chan error { return s.apply(0, 1) }, func() {
 			require.NoError(t, s.p.raw.(*net.TCPConn).CloseWrite())
@@ -85,7 +85,7 @@ func TestReference_h5(t *testing.T) {
 	})
 }
 
-func TestReference_h6(t *testing.T) {
+func TestReference_h6_FramesBeforeAHalfCloseAreStillRelayed(t *testing.T) {
 	onTCP(t, func(s *stage) {
 		s.up(0)
 		s.p.write(noop(1), noop(2))
@@ -96,7 +96,7 @@ func TestReference_h6(t *testing.T) {
 	})
 }
 
-func TestReference_h8(t *testing.T) {
+func TestReference_h8_ShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0, 1)
 		done := s.in(func() error { return s.manager.Shut(s.ctx) })
@@ -110,7 +110,7 @@ func TestReference_h8(t *testing.T) {
 }
 
 // Differs: a frame that is longer than the buffer is streamed. dcp/relay tests that several frames are written at once.
-func TestReference_k1(t *testing.T) {
+func TestReference_k1_APartialFrameIsHeldBack(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		whole := frames(noop(1))[0]
@@ -123,7 +123,7 @@ func TestReference_k1(t *testing.T) {
 }
 
 // Differs: frames with framing extras and requests from the server are passed on. Other magics are invalid.
-func TestReference_k2_k3(t *testing.T) {
+func TestReference_k2_k3_KnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		for _, magic := range []mcbp.Magic{0x82, 0x83, 0x08, 0x18} {
@@ -148,7 +148,7 @@ func TestReference_k2_k3(t *testing.T) {
 	})
 }
 
-func TestReference_k4_k5(t *testing.T) {
+func TestReference_k4_k5_UnknownOpcodesAreRelayed(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		var odd []*mcbp.Packet
@@ -169,7 +169,7 @@ func TestReference_k4_k5(t *testing.T) {
 }
 
 // Differs: a message that only a bug of ours could send crashes the process.
-func TestReference_k7(t *testing.T) {
+func TestReference_k7_UnexpectedCallsAreRefusedAndUnexpectedMessagesCrash(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		for _, id := range []string{"consumer connection", "producer connection", "replicator"} {
@@ -186,7 +186,7 @@ func TestReference_k7(t *testing.T) {
 }
 
 // Answers to our own requests are not relayed; everything else is.
-func TestReference_k_only(t *testing.T) {
+func TestReference_k_only_AnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		done := s.apply(-1)
@@ -204,7 +204,7 @@ func TestReference_k_only(t *testing.T) {
 	})
 }
 
-func TestReference_g6(t *testing.T) {
+func TestReference_g6_ShutTimesOutIfNobodyAnswers(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0, 1)
 		since := time.Now()

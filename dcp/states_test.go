@@ -21,7 +21,7 @@ import (
 
 // Differs: the time is read from the relays when somebody asks, exact to the last read. What it says about a node's
 // health is for others to decide.
-func TestState_2_12_heard(t *testing.T) {
+func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		actortest.Elapse(time.Minute)
@@ -50,7 +50,7 @@ func TestState_2_12_heard(t *testing.T) {
 func nobody(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }
 
 // Differs: it is an option with a default.
-func TestState_2_9_connection_count(t *testing.T) {
+func TestState_2_9_connection_count_IsAnOptionFrom1To64(t *testing.T) {
 	for n, want := range map[int]int{0: 1, 1: 1, 64: 64} {
 		opts, err := Options{Bucket: "orders", Consumer: "n1", Endpoints: nobody, Connections: n}.validate()
 		require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestAManagerThatWasStartedAnewKnowsItsConnections(t *testing.T) {
 
 // Differs: features are negotiated as for any connection, and this happens in the first epoch of a manager, not in
 // every rebalance.
-func TestState_2_10_left_over(t *testing.T) {
+func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T) {
 	stats := []string{
 		"eq_dcpq:replication:n7->n1:orders:type", "consumer",
 		"eq_dcpq:replication:n1->n8:orders:type", "producer",
@@ -110,7 +110,7 @@ func TestState_2_10_left_over(t *testing.T) {
 // processes.
 
 // Differs: both processes exist before their sockets.
-func TestState_2_5_start(t *testing.T) {
+func TestState_2_5_start_ProcessesExistBeforeTheirSockets(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		for _, n := range s.nodes {
 			n.mu.Lock()
@@ -130,7 +130,7 @@ func TestState_2_5_start(t *testing.T) {
 }
 
 // Frames are passed on whole and in order, however the bytes were split.
-func TestState_2_5_data_chunk(t *testing.T) {
+func TestState_2_5_data_chunk_FramesAreRelayedWholeAndInOrder(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		var sent []mcbp.Frame
@@ -159,7 +159,7 @@ func toBytes(frames []mcbp.Frame) (all [][]byte) {
 }
 
 // Differs: there are more valid magics (k2, k3). An invalid one crashes the end that read it.
-func TestState_2_5_bad_magic(t *testing.T) {
+func TestState_2_5_bad_magic_CrashesTheEndThatReadIt(t *testing.T) {
 	for _, role := range []string{RoleConsumer, RoleProducer} {
 		onStage(t, nil, func(s *stage) {
 			s.up(0)
@@ -176,7 +176,7 @@ func TestState_2_5_bad_magic(t *testing.T) {
 	}
 }
 
-func TestState_2_5_closed(t *testing.T) {
+func TestState_2_5_closed_AClosedSocketCrashesItsConnection(t *testing.T) {
 	for _, role := range []string{RoleConsumer, RoleProducer} {
 		onStage(t, nil, func(s *stage) {
 			s.up(0)
@@ -200,9 +200,9 @@ func TestState_2_5_closed(t *testing.T) {
 	require.NotErrorIs(t, closedSocket(relay.ErrStalled), ErrSocketClosed)
 }
 
-func TestState_2_5_tls_error(t *testing.T) { brokenTLS(t, RoleProducer) }
+func TestState_2_5_tls_error_ReachesTheCaller(t *testing.T) { brokenTLS(t, RoleProducer) }
 
-func TestState_2_5_other(t *testing.T) {
+func TestState_2_5_other_AConnectionRefusesUnknownCalls(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		for _, id := range []string{"consumer connection", "producer connection"} {
@@ -214,7 +214,7 @@ func TestState_2_5_other(t *testing.T) {
 }
 
 // Differs: frames are never logged, at any level.
-func TestState_2_5_frame_log(t *testing.T) {
+func TestState_2_5_frame_log_FramesAreNeverLogged(t *testing.T) {
 	var log bytes.Buffer
 	handler := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug - 8})
 	onStage(t, func(s *stage) { s.log = slog.New(handler) }, func(s *stage) {
@@ -230,7 +230,7 @@ func TestState_2_5_frame_log(t *testing.T) {
 	})
 }
 
-func TestState_2_7_other_frame(t *testing.T) {
+func TestState_2_7_other_frame_IsRelayedWithoutADecision(t *testing.T) {
 	table := relay.DefaultTable(relay.Producer)
 	for _, op := range []mcbp.Opcode{mcbp.OpDCPMutation, mcbp.OpDCPSnapshotMarker, mcbp.OpDCPNoop, mcbp.OpDCPPrepare, 0xee} {
 		assert.Equal(t, relay.ActionPass, table.Action(mcbp.MagicRequest, op))
@@ -239,7 +239,7 @@ func TestState_2_7_other_frame(t *testing.T) {
 
 // Differs: the relay passes a frame on only after the decision, so the answer can't come too early. Even the fastest
 // answer completes the takeover.
-func TestState_2_7_order(t *testing.T) {
+func TestState_2_7_order_TheFastestAnswerStillCompletesATakeover(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		done := s.takeover(3)
 		s.replication()
@@ -258,7 +258,7 @@ func TestState_2_7_order(t *testing.T) {
 	})
 }
 
-func TestState_2_8_other_call(t *testing.T) {
+func TestState_2_8_other_call_AReplicatorRefusesUnknownCalls(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
 		_, err := s.process("replicator").Call(s.ctx, struct{}{})

@@ -25,7 +25,7 @@ func (i *interrupted) erase(ctx context.Context, deletes bool, options ...EraseO
 	return i.cluster.FlushBucket(ctx, "orders", options...)
 }
 
-// documents counts those of all copies, on disks too.
+// documents counts the documents of all copies on these nodes, including those that are only on disk.
 func (i *interrupted) documents(nodes ...string) (documents uint64) {
 	i.world.mu.Lock()
 	defer i.world.mu.Unlock()
@@ -64,7 +64,7 @@ func (i *interrupted) requireErased(deleted bool) {
 	for _, node := range i.chains().Nodes() {
 		require.True(i.t, i.world.nodes[node].admits, node)
 	}
-	require.Empty(i.t, i.world.wrong)
+	require.Empty(i.t, i.world.violations)
 }
 
 // eachErasure runs a test for a flush and for a deletion.
@@ -79,7 +79,7 @@ func eachErasure(t *testing.T, test func(t *testing.T, deletes bool)) {
 	}
 }
 
-func TestABucketIsErased(t *testing.T) {
+func TestErasingDocumentsNeedsConsentAndLeavesNothing(t *testing.T) {
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
 			_, err := i.erase(t.Context(), deletes)
@@ -94,8 +94,8 @@ func TestABucketIsErased(t *testing.T) {
 	})
 }
 
-// A node that does not answer deletes its copies when it returns, before its documents can spread: one that was cut off, and one
-// that was restarted and finds them on its disk.
+// A node that does not answer deletes its copies when it returns, before its documents can spread. It may have been cut off, or restarted with the
+// copies on its disk.
 func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
@@ -111,7 +111,7 @@ func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 				assert.Zero(t, i.documents("n0", "n2", "n3"))
 				assert.Positive(t, i.documents("n1"))
 
-				require.NoError(t, i.reopened(), "and the next manager knows")
+				require.NoError(t, i.reopen(), "and the next manager knows")
 				if restarted {
 					i.world.restart("n1")
 				}
@@ -125,10 +125,9 @@ func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 	})
 }
 
-// A node that is removed first does it too, if it is ever added again.
 func TestARemovedNodeErasesWhenItIsAddedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.failOver(giveUp("n1")).Err)
+		require.NoError(t, i.failOver(failoverOf("n1")).Err)
 		_, err := i.erase(t.Context(), false, DiscardDocuments())
 		require.NoError(t, err)
 		require.NoError(t, i.cluster.RemoveNode(t.Context(), "n1"))
@@ -154,7 +153,7 @@ func TestANodeThatWasFailedOverErasesWhenItIsAddedBack(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			require.NoError(t, i.failOver(giveUp("n1")).Err)
+			require.NoError(t, i.failOver(failoverOf("n1")).Err)
 			_, err := i.erase(t.Context(), deletes, DiscardDocuments())
 			require.NoError(t, err)
 			if deletes {
@@ -213,7 +212,7 @@ func (i *interrupted) requireAllOrNothing(deletes bool) {
 	i.requireErased(deletes)
 }
 
-// What one manager has begun the next one completes.
+// The next manager completes the erasure.
 func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 	long.Only(t)
 	everyPointOfAnErasure(t, func(t *testing.T, i *interrupted, deletes bool, at int) {
@@ -230,7 +229,7 @@ func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 		i.close()
 		<-told
 		i.world.setGate(nil)
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		synctest.Wait()
 		i.janitor()
 		<-time.After(time.Second)

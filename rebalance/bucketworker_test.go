@@ -20,21 +20,21 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// ask asks the agent of n1.
-func (i *interrupted) ask(r workercmd.Command) (any, error) {
+// askWorker sends a command to the bucket worker of n1.
+func (i *interrupted) askWorker(r workercmd.Command) (any, error) {
 	return i.cluster.nodes.Workers.Ask(i.t.Context(), time.Hour, "orders", "n1", r)
 }
 
-// prepared makes the agent of n1 serve a new epoch.
-func (i *interrupted) prepared() workercmd.Token {
+// prepareEpoch makes the bucket worker of n1 serve a new epoch.
+func (i *interrupted) prepareEpoch() workercmd.Token {
 	epoch, err := i.cluster.buckets.NextEpoch(i.t.Context())
 	require.NoError(i.t, err)
-	_, err = i.ask(workercmd.Prepare{Epoch: epoch})
+	_, err = i.askWorker(workercmd.Prepare{Epoch: epoch})
 	require.NoError(i.t, err)
 	return workercmd.Token{Epoch: epoch, Owner: "test"}
 }
 
-// hang holds up operations of a kind on n1 until they are broken off, and says when one has come.
+// hang blocks operations of one kind on n1 until they are cancelled. The channel is closed when one arrives.
 func (i *interrupted) hang(what string) (reached <-chan struct{}) {
 	here := make(chan struct{})
 	i.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -48,63 +48,62 @@ func (i *interrupted) hang(what string) (reached <-chan struct{}) {
 	return here
 }
 
-func TestAnAgentThatWasStartedAgainServesOnlyReads(t *testing.T) {
+func TestARestartedWorkerOnlyServesReadsUntilTheNextEpoch(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
+		current := i.prepareEpoch()
 		i.cluster.router.Worker("orders", "n1").Kill()
 		synctest.Wait()
-		_, err := i.ask(workercmd.DeleteCopy{Token: current, VB: 0})
+		_, err := i.askWorker(workercmd.DeleteCopy{Token: current, VB: 0})
 		var stale *dcp.StaleEpoch
 		require.ErrorAs(t, err, &stale)
 		assert.Zero(t, stale.Current)
-		value, err := i.ask(workercmd.Query{})
+		value, err := i.askWorker(workercmd.Query{})
 		require.NoError(t, err)
 		assert.NotEmpty(t, value.(workercmd.Copies).Copies)
-		next := i.prepared()
-		_, err = i.ask(workercmd.Release{Token: next})
+		next := i.prepareEpoch()
+		_, err = i.askWorker(workercmd.Release{Token: next})
 		require.NoError(t, err)
 	})
 }
 
-// While an order hangs the agent answers reads, and orders on other vbuckets.
-func TestAnOrderThatHangsHoldsUpItsOwnVBucketOnly(t *testing.T) {
+// Meanwhile the worker answers reads, and commands for other vbuckets.
+func TestAHangingCommandOnlyBlocksItsOwnVBucket(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
+		current := i.prepareEpoch()
 		reached := i.hang("state dead")
-		go func() { _, _ = i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
+		go func() { _, _ = i.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
 		<-reached
 		began := time.Now()
-		_, err := i.ask(workercmd.Query{})
+		_, err := i.askWorker(workercmd.Query{})
 		require.NoError(t, err)
-		_, err = i.ask(workercmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
+		_, err = i.askWorker(workercmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
 		require.NoError(t, err)
 		assert.Zero(t, time.Since(began))
 	})
 }
 
-// A new epoch waits for what the node has been told, but not for ever: after the grace the connection is closed, and
-// whoever gave the order hears of it.
+// A new epoch waits for requests that the node already has. After the grace period the connection is closed, and their callers get an error.
 func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
+		current := i.prepareEpoch()
 		reached := i.hang("state dead")
 		ordered := make(chan error, 1)
 		go func() {
-			_, err := i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+			_, err := i.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 			ordered <- err
 		}()
 		<-reached
 		began := time.Now()
-		i.prepared()
+		i.prepareEpoch()
 		assert.Equal(t, i.cluster.limits.Grace, time.Since(began))
 		require.ErrorIs(t, <-ordered, kv.ErrClosed)
 	})
 }
 
-// A bulk order that a new epoch overtakes does not go on with what it has not begun.
-func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
+// Once a new epoch has begun, the command starts no more vbuckets.
+func TestABulkCommandEndsWithItsEpoch(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
+		current := i.prepareEpoch()
 		reached, release := make(chan struct{}), make(chan struct{})
 		begun := 0
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -126,12 +125,12 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 		}
 		ordered := make(chan error, 1)
 		go func() {
-			_, err := i.ask(bulk)
+			_, err := i.askWorker(bulk)
 			ordered <- err
 		}()
 		<-reached
 		next := make(chan workercmd.Token, 1)
-		go func() { next <- i.prepared() }()
+		go func() { next <- i.prepareEpoch() }()
 		synctest.Wait()
 		close(release)
 		<-next
@@ -140,16 +139,16 @@ func TestABulkOrderEndsWithItsEpoch(t *testing.T) {
 	})
 }
 
-func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
+func TestABulkCommandReportsEveryVBucketThatFailed(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
+		current := i.prepareEpoch()
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.VB%2 == 1 {
 				return mcbp.StatusBusy
 			}
 			return nil
 		})
-		_, err := i.ask(workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{
+		_, err := i.askWorker(workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{
 			{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
 		}})
 		var apply *dcp.ApplyError
@@ -158,12 +157,12 @@ func TestABulkOrderTellsEveryVBucketThatFailed(t *testing.T) {
 	})
 }
 
-func TestAnAgentRefusesWhatItDoesNotKnow(t *testing.T) {
+func TestAWorkerRefusesUnknownCommands(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
-		_, err := i.ask(strangeOrder{workercmd.Release{Token: current}})
+		current := i.prepareEpoch()
+		_, err := i.askWorker(strangeOrder{workercmd.Release{Token: current}})
 		require.ErrorContains(t, err, "does not know")
-		_, err = i.ask(strangeRead{})
+		_, err = i.askWorker(strangeRead{})
 		require.ErrorContains(t, err, "does not know")
 		_, err = i.cluster.router.Worker("orders", "n1").Call(t.Context(), "words")
 		require.Error(t, err)
@@ -175,11 +174,11 @@ type (
 	strangeRead  struct{ workercmd.Query }
 )
 
-// Whoever asks an agent of a silent node hears what the agent has to say of it: its limit ends before his, whatever that is.
-func TestTheInnerErrorComesFirst(t *testing.T) {
+// So the caller gets the worker's error about the silent node, however short the caller's timeout is.
+func TestAWorkerTimesOutBeforeItsCaller(t *testing.T) {
 	silent := errors.New("the node is silent")
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepared()
+		current := i.prepareEpoch()
 		i.world.setGate(func(ctx context.Context, _ fakeOp) error {
 			<-ctx.Done()
 			return silent
@@ -205,27 +204,26 @@ func TestTheInnerErrorComesFirst(t *testing.T) {
 	})
 }
 
-// An error keeps all that it knows on its way from an agent: a crash its flight recorder.
-func TestAnAgentTellsTheErrorThatHappened(t *testing.T) {
+// For example, a crash keeps its flight recorder.
+func TestAWorkerPassesErrorsOnUnchanged(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{To: "crashed"}}}
-		current := i.prepared()
+		current := i.prepareEpoch()
 		i.world.setGate(func(context.Context, fakeOp) error { return crash })
-		_, err := i.ask(workercmd.Query{})
+		_, err := i.askWorker(workercmd.Query{})
 		assert.Same(t, crash, err)
-		_, err = i.ask(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+		_, err = i.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 		assert.Same(t, crash, err)
 		i.world.setGate(nil)
 	})
 }
 
-// An order is for one epoch, one node and one copy, and no active copy is ever deleted, whoever says so. Nodes that have
-// changed places lose nothing.
-func TestHistory_23(t *testing.T) {
+// A command is for one epoch, one node and one copy, and no command deletes an active copy. Nodes whose addresses are swapped lose nothing.
+func TestHistory_23_StaleOrMisdirectedCommandsDeleteNothing(t *testing.T) {
 	t.Run("orders of the epoch before", func(t *testing.T) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			older := i.prepared()
-			i.prepared()
+			older := i.prepareEpoch()
+			i.prepareEpoch()
 			for _, o := range []workercmd.Change{
 				workercmd.DeleteCopy{Token: older, VB: 0},
 				workercmd.SetState{Token: older, VB: 0, State: isDead},
@@ -234,7 +232,7 @@ func TestHistory_23(t *testing.T) {
 				workercmd.ApplyStates{Token: older, Delete: []uint16{0}},
 				workercmd.OpenStreams{Token: older},
 			} {
-				_, err := i.ask(o)
+				_, err := i.askWorker(o)
 				var stale *dcp.StaleEpoch
 				require.ErrorAs(t, err, &stale, o)
 			}
@@ -243,7 +241,7 @@ func TestHistory_23(t *testing.T) {
 	})
 	t.Run("the deletion of an active copy", func(t *testing.T) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			current := i.prepared()
+			current := i.prepareEpoch()
 			for vb, chain := range i.chains() {
 				if chain.Active() != "n1" {
 					continue
@@ -252,7 +250,7 @@ func TestHistory_23(t *testing.T) {
 					workercmd.DeleteCopy{Token: current, VB: uint16(vb)},
 					workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, Delete: []uint16{uint16(vb)}},
 				} {
-					_, err := i.ask(o)
+					_, err := i.askWorker(o)
 					var refused *ActiveCopy
 					require.ErrorAs(t, err, &refused)
 					assert.Equal(t, uint16(vb), refused.VB)
@@ -311,9 +309,8 @@ func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
 	})
 }
 
-// The copy that has least counts, and one that is not there yet has nothing. A node that is silent or refuses says nothing:
-// its vbuckets are not judged by the others alone.
-func TestTheFurthestBehindCounts(t *testing.T) {
+// A missing copy counts as empty. If a node is silent or refuses, its vbuckets are left out instead of being judged by the other nodes.
+func TestFurthestBehindReturnsTheLowestSeqnosIfAllNodesAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 4)
 		defer i.close()

@@ -48,21 +48,21 @@ func TestABucketWhoseCreationFailedCanBeCreated(t *testing.T) {
 	})
 }
 
-// A bucket gets no map that names a node which was given up while the nodes were creating it.
-func TestANodeIsFailedOverWhileABucketIsCreated(t *testing.T) {
+// Otherwise the bucket's first map would list the failed-over node.
+func TestCreatingABucketFailsIfANodeIsFailedOverMeanwhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(3), store: store.NewMemory()}
 		i.open(3)
 		defer i.close()
 		orders := BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}
-		creating, letGo := i.holdAt("create bucket")
+		creating, release := i.holdAt("create bucket")
 		created := make(chan error, 1)
 		go func() { created <- i.cluster.CreateBucket(t.Context(), orders) }()
 		<-creating
-		report, err := i.cluster.Failover(t.Context(), giveUp("n0")) // it lives, so that it is no reason for the creation to fail
+		report, err := i.cluster.Failover(t.Context(), failoverOf("n0")) // it lives, so that it is no reason for the creation to fail
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		letGo()
+		release()
 		var gone *NotActiveError
 		require.ErrorAs(t, <-created, &gone)
 		assert.Equal(t, "n0", gone.Node)
@@ -72,7 +72,7 @@ func TestANodeIsFailedOverWhileABucketIsCreated(t *testing.T) {
 
 		require.NoError(t, i.cluster.CreateBucket(t.Context(), orders), "it is created on the others")
 		assert.ElementsMatch(t, []string{"n1", "n2"}, i.chains().Nodes())
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 	})
 }
 
@@ -117,7 +117,7 @@ func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
 }
 
 // The engine splits its configuration at semicolons, and takes what follows for a setting.
-func TestADirectoryIsDataInTheConfigurationOfAnEngine(t *testing.T) {
+func TestTheDirectoryIsEscapedInTheEnginesConfiguration(t *testing.T) {
 	config := nodes.EngineConfig(BucketConfig{Name: "orders", Directory: `/a;max_size=1\b`, QuotaBytes: 7})
 	assert.Contains(t, config, `;dbname=/a\;max_size=1\\b/orders;`)
 	assert.Contains(t, config, `;alog_path=/a\;max_size=1\\b/orders/access.log`)
@@ -136,7 +136,7 @@ func inBucket(t *testing.T, replicas int, test func(t *testing.T, i *interrupted
 		i.openWith(3, BucketConfig{VBuckets: 6, Replicas: replicas})
 		defer func() { i.close() }()
 		test(t, i)
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 	})
 }
 
@@ -204,8 +204,8 @@ func TestReplicasAreBuiltAndDeletedByTheNextRebalance(t *testing.T) {
 func TestASurplusReplicaReplacesALostActive(t *testing.T) {
 	inBucket(t, 1, func(t *testing.T, i *interrupted) {
 		i.edit(BucketEdit{Replicas: new(0)})
-		i.world.giveUp("n0")
-		report, err := i.cluster.Failover(t.Context(), giveUp("n0"))
+		i.world.takeDownForFailover("n0")
+		report, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		assert.Equal(t, i.before, i.world.data())
@@ -221,7 +221,7 @@ func TestEveryNodeGetsTheQuota(t *testing.T) {
 		assert.Equal(t, int64(second), i.bucket().QuotaBytes)
 
 		i.world.setDown("n1", true)
-		i.world.reconnected("n1")
+		i.world.reconnect("n1")
 		assert.Equal(t, []string{"n1"}, i.edit(BucketEdit{QuotaBytes: new(int64(third))}).Waiting)
 		i.world.setDown("n1", false)
 		<-time.After(time.Minute)
@@ -235,8 +235,8 @@ func TestEveryNodeGetsTheQuota(t *testing.T) {
 	})
 }
 
-// What was edited but not brought to all nodes is brought by the next manager.
-func TestTheNextManagerBringsTheQuota(t *testing.T) {
+// The quota was stored, but had not reached the nodes yet.
+func TestTheNextManagerAppliesAChangedQuota(t *testing.T) {
 	inBucket(t, 1, func(t *testing.T, i *interrupted) {
 		i.close()
 		buckets, err := store.NewBuckets(t.Context(), i.store)
@@ -249,7 +249,7 @@ func TestTheNextManagerBringsTheQuota(t *testing.T) {
 	})
 }
 
-func TestABucketHasItsOwnCompaction(t *testing.T) {
+func TestABucketHasItsOwnCompactionSettings(t *testing.T) {
 	inBucket(t, 0, func(t *testing.T, i *interrupted) {
 		for _, want := range []BucketCompaction{{Threshold: 50}, {Disabled: true}, {}} {
 			i.edit(BucketEdit{Compaction: &want})
@@ -261,7 +261,7 @@ func TestABucketHasItsOwnCompaction(t *testing.T) {
 	})
 }
 
-func TestEditsThatAreRefused(t *testing.T) {
+func TestInvalidBucketEditsAreRefused(t *testing.T) {
 	inBucket(t, 0, func(t *testing.T, i *interrupted) {
 		for _, edit := range []BucketEdit{
 			{Replicas: new(4)}, {Replicas: new(-1)}, {QuotaBytes: new(int64(0))}, {Compaction: &BucketCompaction{Threshold: 101}},

@@ -25,7 +25,7 @@ func TestTheStoreKnowsTheMembers(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		all := []Member{activeMember(fakeNodeNamed(0)), activeMember(fakeNodeNamed(1)), activeMember(fakeNodeNamed(2)), activeMember(fakeNodeNamed(3))}
 		assert.Equal(t, all, i.members())
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		assert.Equal(t, all, i.members())
 		report, err := i.start().Wait(t.Context())
 		require.NoError(t, err)
@@ -33,27 +33,27 @@ func TestTheStoreKnowsTheMembers(t *testing.T) {
 	})
 }
 
-// Of a node that both know the configuration says how to reach it; nodes that only it knows are added.
+// If both have a node, the configuration says how to reach it. Nodes that are only in the configuration are added.
 func TestTheConfigurationWinsOverTheStore(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		moved := Node{Name: "n1", Addr: "127.0.0.1:6001", Group: "east"}
-		require.NoError(t, i.reopened(fakeNodeNamed(4), moved))
+		require.NoError(t, i.reopen(fakeNodeNamed(4), moved))
 		want := []Member{activeMember(fakeNodeNamed(0)), activeMember(moved), activeMember(fakeNodeNamed(2)), activeMember(fakeNodeNamed(3)), activeMember(fakeNodeNamed(4))}
 		assert.Equal(t, want, i.members())
 		endpoint, ok := i.cluster.members.Endpoint("n1")
 		require.True(t, ok)
 		assert.Equal(t, moved.Addr, endpoint.Addr)
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		assert.Equal(t, want, i.members(), "the store keeps what the configuration said")
 	})
 }
 
-func TestAClusterOfNothingIsRefused(t *testing.T) {
+func TestAClusterWithoutNodesIsRefused(t *testing.T) {
 	_, err := Open(t.Context(), Config{})
 	require.ErrorIs(t, err, catalog.ErrNoNodes)
 }
 
-func TestAClusterDocumentThatCannotBeReadIsNamed(t *testing.T) {
+func TestOpenSaysWhyTheClusterDocumentIsUnreadable(t *testing.T) {
 	for value, want := range map[string]string{
 		`{`:            `store: "cluster" cannot be read: unexpected end of JSON input`,
 		`{"schema":9}`: `store: "cluster" has schema version 9, this program supports 1`,
@@ -71,8 +71,7 @@ func TestAClusterDocumentThatCannotBeReadIsNamed(t *testing.T) {
 	}
 }
 
-// Two managers that change the document at the same time both have their way.
-func TestChangesOfTheClusterDocumentAreComparedAndSet(t *testing.T) {
+func TestConcurrentChangesOfTheClusterDocumentAreAllKept(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		calls := 0
 		err := i.cluster.members.Change(t.Context(), func(doc *catalog.ClusterDocument) error {
@@ -90,7 +89,7 @@ func TestChangesOfTheClusterDocumentAreComparedAndSet(t *testing.T) {
 	})
 }
 
-func TestANodeInUseIsNotForgotten(t *testing.T) {
+func TestANodeInUseCannotBeRemoved(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		var used *NodeInUseError
 		require.ErrorAs(t, i.cluster.RemoveNode(t.Context(), "n0"), &used)
@@ -106,12 +105,12 @@ func TestANodeInUseIsNotForgotten(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		require.NoError(t, i.cluster.RemoveNode(t.Context(), "n0"), "it holds nothing any more")
-		require.NoError(t, i.reopened(fakeNodeNamed(1)))
+		require.NoError(t, i.reopen(fakeNodeNamed(1)))
 		assert.Equal(t, []string{"n1", "n2", "n3"}, settings.NamesOf(i.cluster.Nodes()))
 	})
 }
 
-func TestANodeInATargetIsInUse(t *testing.T) {
+func TestANodeInAFastForwardMapIsInUse(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		target := i.chains()
 		target[0] = []string{"n3", "n1"}
@@ -121,8 +120,7 @@ func TestANodeInATargetIsInUse(t *testing.T) {
 	})
 }
 
-// The janitor may be waiting for a node that is silent: a change of members does not wait with it. Who asked for the
-// janitor has an answer all the same.
+// The janitor may be waiting for a silent node, which must not delay a change of members. The caller of Janitor still gets a report.
 func TestAChangeOfMembersInterruptsTheJanitor(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		silent := make(chan struct{})
@@ -154,8 +152,8 @@ func TestAChangeOfMembersInterruptsTheJanitor(t *testing.T) {
 	})
 }
 
-// Whoever takes a node out of a bucket can be ended between ending its tree and forgetting it.
-func TestAMemberThatWasNotForgottenIsStartedAgain(t *testing.T) {
+// The process that takes a node out of a bucket may die after it has stopped the node's subtree, and before it has deleted the child spec.
+func TestAWorkerThatWasOnlyHalfRemovedCanBeStartedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		env := i.cluster
 		require.NoError(t, supervisor.TerminateChild(t.Context(), env.system.Whereis("members"), "orders on n0"))
@@ -178,8 +176,7 @@ func TestNodesAreAddedOnce(t *testing.T) {
 	})
 }
 
-// A node is there when it answers and its copies are in place, not before.
-func TestANodeIsAwaited(t *testing.T) {
+func TestAwaitNodeWaitsUntilTheNodeAnswersAndHasItsCopies(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		await := func(limit time.Duration) error {
 			ctx, cancel := context.WithTimeout(t.Context(), limit)
@@ -212,8 +209,7 @@ func TestANodeIsAwaited(t *testing.T) {
 	})
 }
 
-// The engine of a node whose name is refused must not be told that it is ours.
-func TestANameWithABlankIsRefusedBeforeAnythingElse(t *testing.T) {
+func TestAnInvalidNodeNameIsRefusedBeforeTheEngineIsClaimed(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		named := &fakeNode{copies: map[uint16]*fakeCopy{}}
 		i.world.mu.Lock()
@@ -226,7 +222,7 @@ func TestANameWithABlankIsRefusedBeforeAnythingElse(t *testing.T) {
 	})
 }
 
-func TestNobodyAwaitsANodeOfAClosedCluster(t *testing.T) {
+func TestAwaitNodeReturnsWhenTheClusterIsClosed(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.setDown("n1", true)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)

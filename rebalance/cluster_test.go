@@ -24,8 +24,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// A server of which nobody knows the address is one that does not answer: the janitor says so, and touches nothing that depends on it.
-func TestAStoreThatNamesStrangersIsOpened(t *testing.T) {
+// A server without a known address counts as silent: the janitor reports it, and changes nothing that depends on it.
+func TestAStoreWithUnknownServersCanBeOpened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 3)
 		i.close()
@@ -44,8 +44,7 @@ func TestAStoreThatNamesStrangersIsOpened(t *testing.T) {
 	})
 }
 
-// The tree shows every process that is supervised, by what it is for.
-func TestTheTreeShowsWhatRuns(t *testing.T) {
+func TestTheTreeShowsEverySupervisedProcess(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		tree, err := i.cluster.Tree(t.Context())
 		require.NoError(t, err)
@@ -65,7 +64,7 @@ func TestTheTreeShowsWhatRuns(t *testing.T) {
 	})
 }
 
-func TestAClosedClusterSaysSo(t *testing.T) {
+func TestAClosedClusterReturnsErrClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 3)
 		i.close()
@@ -116,8 +115,7 @@ func TestAClusterWhoseSupervisorsGaveUpSaysWhy(t *testing.T) {
 	})
 }
 
-// What a cluster is told about connecting is what every connection is made with.
-func TestEveryOptionOfConnectingReachesTheEndpoints(t *testing.T) {
+func TestEveryConnectionOptionReachesTheEndpoints(t *testing.T) {
 	refused := errors.New("refused")
 	config := Config{
 		Nodes:       []Node{{Name: "n0", Addr: "[::1]:11210"}},
@@ -156,8 +154,8 @@ func TestEveryOptionOfConnectingReachesTheEndpoints(t *testing.T) {
 	assert.Same(t, config.TLS, ep.TLS)
 }
 
-// An option that no connection could be made with is refused when the cluster is opened, or the node added, not later.
-func TestOptionsOfConnectingAreCheckedAtOnce(t *testing.T) {
+// An unusable option is refused when the cluster is opened or the node is added, and not at the first connection.
+func TestConnectionOptionsAreCheckedAtOnce(t *testing.T) {
 	good := Config{Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "secret"}}
 	for field, change := range map[string]func(*Config){
 		"Addr": func(c *Config) { c.Nodes = []Node{{Name: "n0", Addr: "127.0.0.1:0"}} },
@@ -187,7 +185,7 @@ func TestOptionsOfConnectingAreCheckedAtOnce(t *testing.T) {
 	assert.False(t, ok)
 }
 
-func TestWhatHoldsThePasswordDoesNotShowIt(t *testing.T) {
+func TestPrintingAConfigOrClusterDoesNotShowThePassword(t *testing.T) {
 	c, err := settings.Check(Config{Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:11210"}}, Credentials: kv.Credentials{User: "manager", Password: "pa55w0rd"}})
 	require.NoError(t, err)
 	cluster := newCluster(c, nil, (*Cluster).sockets)

@@ -16,27 +16,27 @@ import (
 
 const mib = 1 << 20
 
-func TestTheManagerHasFilesCompacted(t *testing.T) {
+func TestFragmentedFilesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
 		i.open(2)
 		defer i.close()
 		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
-		news := i.cluster.Events().Subscribe(1000)
-		defer news.Close()
+		events := i.cluster.Events().Subscribe(1000)
+		defer events.Close()
 		ops := i.journal()
 		i.world.mu.Lock()
 		i.world.nodes["n1"].files = map[uint16]kv.FileSize{3: {File: 10 * mib, Data: 5 * mib}, 4: {File: 10 * mib, Data: 9 * mib}}
 		i.world.mu.Unlock()
 		for {
-			event := <-news.C()
+			event := <-events.C()
 			if e, ok := event.(FilesCompacted); ok {
 				assert.Equal(t, FilesCompacted{Bucket: "orders", Node: "n1", Files: 1, Before: 10 * mib, After: 5 * mib, At: e.At}, e)
 				break
 			}
 		}
 		<-time.After(3 * compaction.Interval)
-		assert.Equal(t, 1, whats(ops())["compact"], "once is enough")
+		assert.Equal(t, 1, countByKind(ops())["compact"], "once is enough")
 	})
 }
 
@@ -53,7 +53,7 @@ func TestAnEngineOfAnotherClusterIsNotCompacted(t *testing.T) {
 		taken.files = map[uint16]kv.FileSize{3: {File: 10 * mib, Data: 5 * mib}}
 		i.world.mu.Unlock()
 		<-time.After(3 * compaction.Interval)
-		assert.Zero(t, whats(ops())["compact"])
+		assert.Zero(t, countByKind(ops())["compact"])
 	})
 }
 

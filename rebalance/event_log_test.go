@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Who follows the log gets every event once and in order, as long as it is not further behind than the log is long.
+// A follower gets every event once and in order, unless it falls behind by more than the log's capacity.
 func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -82,8 +82,7 @@ func TestAFollowerOfTheEventLogEndsWithTheCluster(t *testing.T) {
 	})
 }
 
-// A follower that is never done with what there is ends with its context all the same.
-func TestAFollowerOfTheEventLogEndsWhileMoreHappens(t *testing.T) {
+func TestAFollowerOfTheEventLogCanBeCancelledWhileEventsKeepComing(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -99,8 +98,8 @@ func TestAFollowerOfTheEventLogEndsWhileMoreHappens(t *testing.T) {
 	})
 }
 
-// What happens to a vbucket is told under the names of the reference, in this order.
-func TestTheEventLogOfAMove(t *testing.T) {
+// The events have the names that ns_server uses.
+func TestTheEventsOfAMoveAreLoggedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 3)
 		defer i.close()
@@ -167,7 +166,7 @@ func TestTheEventLogHasTheCauses(t *testing.T) {
 		report, err := i.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Failed, report.Outcome)
-		synctest.Wait() // the mover tells of its moves when it has told of the failure
+		synctest.Wait() // the mover reports its moves only after the failure
 		i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
 			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
@@ -189,7 +188,7 @@ func TestTheEventLogHasTheCauses(t *testing.T) {
 }
 
 // An event is one JSON object on one line, with a type and a time in seconds, and can be read back.
-func TestLoggedEventsTravel(t *testing.T) {
+func TestLoggedEventsSurviveJSON(t *testing.T) {
 	at := time.Date(2026, 11, 27, 3, 4, 5, 678901000, time.UTC)
 	full := LoggedEvent{
 		Seq: 7, Type: "vbucketMoveStart", At: at, Run: "r1", Bucket: "orders", HasVB: true, VB: 0, Node: "n0", Producer: "n1",
@@ -216,7 +215,7 @@ func TestLoggedEventsTravel(t *testing.T) {
 }
 
 // The events in docs/monitoring.md are as the log writes them.
-func TestTheDocumentedEvents(t *testing.T) {
+func TestTheDocumentedEventsMatchTheCode(t *testing.T) {
 	page, err := os.ReadFile("../docs/monitoring.md")
 	require.NoError(t, err)
 	_, block, _ := strings.Cut(string(page), "```json\n")

@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// onAll rebalances to all active members.
-func (i *interrupted) onAll() *Report {
+// rebalanceAll rebalances onto all active members.
+func (i *interrupted) rebalanceAll() *Report {
 	i.t.Helper()
 	run, err := i.cluster.Rebalance(i.t.Context(), Request{})
 	require.NoError(i.t, err)
@@ -23,8 +23,8 @@ func (i *interrupted) onAll() *Report {
 	return report
 }
 
-// back lets a node that was failed over come up again, and adds it back.
-func (i *interrupted) back(node string, options ...AddBackOption) {
+// addBack brings a failed-over node up again, and adds it back.
+func (i *interrupted) addBack(node string, options ...AddBackOption) {
 	i.t.Helper()
 	i.world.mu.Lock()
 	i.world.down[node] = false
@@ -32,19 +32,19 @@ func (i *interrupted) back(node string, options ...AddBackOption) {
 	require.NoError(i.t, i.cluster.AddBack(i.t.Context(), node, options...))
 	i.world.mu.Lock()
 	defer i.world.mu.Unlock()
-	for _, c := range i.world.nodes[node].copies { // whoever adds a node back has it calmed
+	for _, c := range i.world.nodes[node].copies { // AddBack demotes the node's copies
 		require.NotEqual(i.t, mcbp.VBucketActive, c.state)
 	}
 	i.world.failedOver[node] = false
 }
 
-// A node that has missed changes gets them in a rebalance, while nobody looks. What it has taken over by then lacks nothing, however the
-// rebalance ends.
-func TestWhatAFailedRebalanceHasMovedLacksNothing(t *testing.T) {
+// A node catches up during a rebalance, while its copies are not polled. The vbuckets that it has taken over are complete, however the rebalance
+// ends.
+func TestAFailedRebalanceRaisesNoFalseAlarmForMovedVBuckets(t *testing.T) {
 	inFakes(t, 2, 2, BucketConfig{VBuckets: 8, Replicas: 1}, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		i.world.write(50)
-		i.back("n0")
+		i.addBack("n0")
 		i.world.nodes["n0"].behind = true
 		taken := 0
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -73,7 +73,7 @@ func TestWhatAFailedRebalanceHasMovedLacksNothing(t *testing.T) {
 	})
 }
 
-// The copies of a node that comes back are taken up again, and go on where they ended.
+// Its copies resume where they stopped, and are not built again.
 func TestANodeThatIsAddedBackKeepsItsCopies(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		old := i.chains()
@@ -81,12 +81,12 @@ func TestANodeThatIsAddedBackKeepsItsCopies(t *testing.T) {
 		for vb, c := range i.world.nodes["n0"].copies {
 			had[vb] = c
 		}
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		i.world.write(50)
 		i.before = i.world.data()
 		i.world.setDown("n0", false)
-		require.NoError(t, i.janitor().Problem(), "it calms the node")
-		i.back("n0")
+		require.NoError(t, i.janitor().Problem(), "it demotes the node's copies")
+		i.addBack("n0")
 		assert.Equal(t, Active, i.members()[0].Membership)
 		var deleted []fakeOp
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -97,7 +97,7 @@ func TestANodeThatIsAddedBackKeepsItsCopies(t *testing.T) {
 			}
 			return nil
 		})
-		report := i.onAll()
+		report := i.rebalanceAll()
 		require.NoError(t, report.Err)
 		assert.True(t, i.chains().Balanced("n0", "n1", "n2", "n3"))
 		kept := 0
@@ -123,18 +123,18 @@ func (i *interrupted) diverge(node string) (vb uint16) {
 	return vb
 }
 
-// A copy that has what its active lacks is neither overwritten nor deleted, unless whoever adds it back says so.
+// A copy with changes that its active lacks is neither overwritten nor deleted, unless the node is added back with DiscardDiverged.
 func TestADivergedCopyIsKept(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.giveUp("n0")
+		i.world.takeDownForFailover("n0")
 		vb := i.diverge("n0")
 		diverged := i.world.nodes["n0"].copies[vb]
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		i.world.setDown("n0", false)
 		require.NoError(t, i.janitor().Problem())
-		i.back("n0")
+		i.addBack("n0")
 		require.NoError(t, i.cluster.RemoveNode(t.Context(), "n3"))
-		report := i.onAll() // three nodes: n0 is to have it again
+		report := i.rebalanceAll() // three nodes: n0 is to have it again
 		var kept *DivergedCopies
 		require.ErrorAs(t, report.Err, &kept)
 		assert.Equal(t, map[uint16][]string{vb: {"n0"}}, kept.ByVB)
@@ -142,15 +142,15 @@ func TestADivergedCopyIsKept(t *testing.T) {
 		assert.EqualValues(t, 105, diverged.high)
 		assert.Equal(t, map[uint16][]string{vb: {"n0"}}, i.janitor().Buckets[0].Kept)
 		assert.Equal(t, i.before, i.world.data())
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 
-		i.world.giveUp("n0")
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		i.world.takeDownForFailover("n0")
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		i.world.setDown("n0", false)
 		require.NoError(t, i.janitor().Problem())
-		i.back("n0", DiscardDiverged())
+		i.addBack("n0", DiscardDiverged())
 		assert.True(t, i.members()[0].DiscardDiverged)
-		require.NoError(t, i.onAll().Err)
+		require.NoError(t, i.rebalanceAll().Err)
 		assert.NotSame(t, diverged, i.world.nodes["n0"].copies[vb])
 		assert.False(t, i.members()[0].DiscardDiverged, "once")
 		assert.Empty(t, i.janitor().Buckets[0].Kept)
@@ -165,26 +165,26 @@ func TestLostVBucketsComeBackWithTheirNode(t *testing.T) {
 		require.NoError(t, report.Err)
 		lost := report.Buckets[0].Lost
 		require.NotEmpty(t, lost)
-		failed := i.onAll()
+		failed := i.rebalanceAll()
 		var refused *LostVBuckets
 		require.ErrorAs(t, failed.Err, &refused)
 		assert.Equal(t, &LostVBuckets{Bucket: "orders", VBs: lost, FailedOver: []string{"n0", "n1"}}, refused)
 
 		i.world.setDown("n0", false)
 		require.Error(t, i.janitor().Problem())
-		i.back("n0")
-		require.NoError(t, i.onAll().Err, "n0 has all that were lost")
+		i.addBack("n0")
+		require.NoError(t, i.rebalanceAll().Err, "n0 has all that were lost")
 		i.world.setDown("n1", false)
 		i.janitor()
-		i.back("n1")
-		require.NoError(t, i.onAll().Err)
+		i.addBack("n1")
+		require.NoError(t, i.rebalanceAll().Err)
 		assert.Len(t, i.world.data(), 8)
 		i.requireServed()
 	})
 }
 
-// When nobody is left who might have them they are made anew.
-func TestLostVBucketsAreMadeAnewWhenTheirNodesAreForgotten(t *testing.T) {
+// No node that might have their data is left then.
+func TestLostVBucketsAreRecreatedOnceTheirNodesAreRemoved(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		report := i.failOver(FailoverRequest{Nodes: []string{"n0", "n1"}, AllowUnsafe: true})
 		require.NoError(t, report.Err)
@@ -196,15 +196,15 @@ func TestLostVBucketsAreMadeAnewWhenTheirNodesAreForgotten(t *testing.T) {
 		for _, node := range []string{"n0", "n1"} { // they are somebody else's now
 			i.world.nodes[node].copies = map[uint16]*fakeCopy{}
 		}
-		require.NoError(t, i.onAll().Err)
+		require.NoError(t, i.rebalanceAll().Err)
 		i.requireServed()
 	})
 }
 
-// A node that does not answer may take itself for an active yet.
+// It may still have active copies.
 func TestANodeThatIsSilentIsNotAddedBack(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		err := i.cluster.AddBack(t.Context(), "n0")
 		var silent *NodeError
 		require.ErrorAs(t, err, &silent)
@@ -215,12 +215,11 @@ func TestANodeThatIsSilentIsNotAddedBack(t *testing.T) {
 	})
 }
 
-// A node that is added back although it takes itself for an active yet is calmed first.
-func TestANodeThatIsAddedBackAtOnceIsCalmed(t *testing.T) {
+func TestAddBackDemotesCopiesThatAreStillActive(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 8)
 		defer func() { i.close() }()
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		i.world.setDown("n0", false)
 		require.NoError(t, i.cluster.AddBack(t.Context(), "n0"))
 		i.world.mu.Lock()
@@ -228,20 +227,20 @@ func TestANodeThatIsAddedBackAtOnceIsCalmed(t *testing.T) {
 			assert.NotEqual(t, mcbp.VBucketActive, c.state, "vb %d", vb)
 		}
 		i.world.mu.Unlock()
-		require.NoError(t, i.onAll().Err)
+		require.NoError(t, i.rebalanceAll().Err)
 		i.world.failedOver["n0"] = false
 		i.requireServed()
 	})
 }
 
-// An option is not accepted and ignored.
-func TestDiscardDivergedCanBeSaidOfAnActiveMember(t *testing.T) {
+// The option must not be accepted and then ignored.
+func TestDiscardDivergedAlsoAppliesToAnActiveMember(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, i.cluster.AddBack(t.Context(), "n0"))
 		assert.False(t, i.members()[0].DiscardDiverged)
 		require.NoError(t, i.cluster.AddBack(t.Context(), "n0", DiscardDiverged()))
 		assert.True(t, i.members()[0].DiscardDiverged)
-		require.NoError(t, i.onAll().Err)
+		require.NoError(t, i.rebalanceAll().Err)
 		assert.False(t, i.members()[0].DiscardDiverged, "once")
 	})
 }

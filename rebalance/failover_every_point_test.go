@@ -26,16 +26,16 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 				reached := make(chan struct{})
 				i.world.setGate(func(_ context.Context, op fakeOp) error {
 					if op.Number == at {
-						i.world.giveUp(victim)
+						i.world.takeDownForFailover(victim)
 						close(reached)
 					}
 					return nil
 				})
 				run := i.start()
 				if did, _ := reaches(t, run, reached); !did {
-					i.world.giveUp(victim)
+					i.world.takeDownForFailover(victim)
 				}
-				i.failsOver(victim)
+				i.requireFailover(victim)
 				report, err := run.Wait(t.Context())
 				require.NoError(t, err)
 				if report.Outcome == Stopped {
@@ -44,18 +44,18 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 				if report.Outcome != Complete {
 					broken++
 				}
-				i.balancedWithout(victim)
+				i.requireRebalanceWithout(victim)
 			})
 			assertOften(t, broken)
 		})
 	}
 }
 
-// failsOver gives a node up that is down, and has the janitor look at what is left.
-func (i *interrupted) failsOver(victim string) {
+// requireFailover fails over a node that is down, runs the janitor, and checks that all vbuckets are served.
+func (i *interrupted) requireFailover(victim string) {
 	i.t.Helper()
 	began := time.Now()
-	report, err := i.cluster.Failover(i.t.Context(), giveUp(victim))
+	report, err := i.cluster.Failover(i.t.Context(), failoverOf(victim))
 	require.NoError(i.t, err)
 	require.NoError(i.t, report.Err)
 	assert.Less(i.t, time.Since(began), time.Minute)
@@ -64,7 +64,7 @@ func (i *interrupted) failsOver(victim string) {
 	i.requireServed(victim)
 }
 
-func (i *interrupted) balancedWithout(victim string) {
+func (i *interrupted) requireRebalanceWithout(victim string) {
 	i.t.Helper()
 	nodes := lists.Exclude([]string{"n0", "n1", "n2", "n3"}, victim)
 	run, err := i.cluster.Rebalance(i.t.Context(), Request{Keep: nodes})
@@ -83,14 +83,14 @@ func everyPointOfAFailover(t *testing.T, interrupt func(t *testing.T, i *interru
 	var operations []fakeOp
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		done := i.journal()
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		operations = done()
 	})
 	require.Greater(t, len(operations), 15)
 	for _, at := range pointsOf(t, operations) {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
 			defer logPoint(t, at)
-			i.world.giveUp("n0")
+			i.world.takeDownForFailover("n0")
 			interrupt(t, i, at)
 		})
 		if t.Failed() {
@@ -99,7 +99,7 @@ func everyPointOfAFailover(t *testing.T, interrupt func(t *testing.T, i *interru
 	}
 }
 
-// Whatever fails, the same again goes on with it.
+// Whichever operation fails, repeating the failover completes it.
 func TestAFailoverThatFailsAtAnyPoint(t *testing.T) {
 	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -108,9 +108,9 @@ func TestAFailoverThatFailsAtAnyPoint(t *testing.T) {
 			}
 			return nil
 		})
-		_, err := i.cluster.Failover(t.Context(), giveUp("n0"))
+		_, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
-		i.failsOver("n0")
+		i.requireFailover("n0")
 	})
 }
 
@@ -124,10 +124,10 @@ func TestAFailoverThatHangsAtAnyPoint(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		began := time.Now()
-		_, err := i.cluster.Failover(t.Context(), giveUp("n0"))
+		_, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		assert.Less(t, time.Since(began), 10*time.Minute)
-		i.failsOver("n0")
+		i.requireFailover("n0")
 	})
 }
 
@@ -139,7 +139,7 @@ type knownDown struct {
 
 func (w knownDown) Heard(node string) bool { return node != w.node }
 
-// A manager that dies in the middle goes on with it when it is opened again, by itself.
+// The next manager completes the failover by itself.
 func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
 		// Without agents, the next manager only trusts the replicas if this one has seen the node go down.
@@ -149,7 +149,7 @@ func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 		reached := i.hangAt(at)
 		told := make(chan struct{})
 		go func() {
-			_, _ = i.cluster.Failover(context.Background(), giveUp("n0"))
+			_, _ = i.cluster.Failover(context.Background(), failoverOf("n0"))
 			close(told)
 		}()
 		select {
@@ -159,11 +159,11 @@ func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 		i.close()
 		<-told
 		i.world.setGate(nil)
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		synctest.Wait()
 		if i.members()[0].Membership == Active {
 			require.LessOrEqual(t, at, 2*3, "only the checks, which ask each survivor, come before it begins")
-			require.NoError(t, i.failOver(giveUp("n0")).Err)
+			require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		}
 		require.NoError(t, i.janitor().Problem())
 		i.requireServed("n0")

@@ -15,25 +15,25 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-func (i *interrupted) gracefully(nodes ...string) *Run {
+func (i *interrupted) startGracefulFailover(nodes ...string) *Run {
 	i.t.Helper()
 	run, err := i.cluster.GracefulFailover(i.t.Context(), nodes)
 	require.NoError(i.t, err)
 	return run
 }
 
-// The actives leave, and only then the node is given up; at no moment a vbucket is without its active.
+// The actives move away before the node is failed over, so no vbucket is ever without an active.
 func TestAGracefulFailoverLosesNothing(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		before := i.chains()
-		var calmed atomic.Int32
+		var demoted atomic.Int32
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "state dead" {
-				calmed.Add(1)
+				demoted.Add(1)
 			}
 			return nil
 		})
-		run := i.gracefully("n0")
+		run := i.startGracefulFailover("n0")
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
@@ -43,7 +43,7 @@ func TestAGracefulFailoverLosesNothing(t *testing.T) {
 		require.NotNil(t, report.Failover)
 		require.NoError(t, report.Failover.Err)
 		assert.Empty(t, report.Failover.Buckets[0].Promoted, "it was the active of nothing any more")
-		assert.Zero(t, calmed.Load())
+		assert.Zero(t, demoted.Load())
 		for vb, chain := range before {
 			assert.Equal(t, chain.Without("n0"), i.chains()[vb])
 		}
@@ -84,7 +84,7 @@ func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
 		// A takeover has come to its end and the map has not: the janitor will make it n2's.
 		i.damage("n1", vb, mcbp.VBucketDead)
 		i.damage("n2", vb, mcbp.VBucketActive)
-		report, err := i.gracefully("n1").Wait(t.Context())
+		report, err := i.startGracefulFailover("n1").Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		assert.Equal(t, "n2", i.chains()[vb].Active())
@@ -92,11 +92,11 @@ func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
 	})
 }
 
-// Stopped before its failover it is a rebalance that was stopped: nobody is given up.
-func TestAGracefulFailoverThatIsStopped(t *testing.T) {
+// Until its moves are complete, it is just a rebalance.
+func TestAStoppedGracefulFailoverFailsNoNodeOver(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		reached, _ := i.holdAt("takeover")
-		run := i.gracefully("n0")
+		run := i.startGracefulFailover("n0")
 		<-reached
 		_, err := i.cluster.GracefulFailover(t.Context(), []string{"n1"})
 		require.ErrorIs(t, err, ErrRebalanceRunning)
@@ -109,14 +109,14 @@ func TestAGracefulFailoverThatIsStopped(t *testing.T) {
 		i.world.setGate(nil)
 		require.NoError(t, i.janitor().Problem())
 		i.requireServed()
-		report, err = i.gracefully("n0").Wait(t.Context())
+		report, err = i.startGracefulFailover("n0").Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		i.requireServed("n0")
 	})
 }
 
-func TestAGracefulOrderLeavesNodeForLast(t *testing.T) {
+func TestAGracefulFailoverPutsItsNodesLastInEachChain(t *testing.T) {
 	m := vbmap.Map{{"n0", "n1", "n2"}, {"n1", "n0", ""}, {"n0", "n3", "n1"}, {"n2", "n1", ""}}
 	assert.Equal(t, vbmap.Map{{"n1", "n2", "n0"}, {"n1", "n0", ""}, {"n1", "n0", "n3"}, {"n2", "n1", ""}}, vbmap.GracefulFailover(m, "n0", "n3"))
 	_, err := planner.GracefulTarget(store.BucketDoc{Name: "b", Map: m}, []string{"n1", "n2"})
@@ -125,14 +125,14 @@ func TestAGracefulOrderLeavesNodeForLast(t *testing.T) {
 	assert.Equal(t, map[string][]uint16{"b": {3}}, unsafe.Lost)
 }
 
-// A graceful failover is stopped at any point as any rebalance is; either it has come to its end, or nobody is given up.
+// A graceful failover can be stopped at any point, like any rebalance. Either it completes, or no node is failed over.
 func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	operations := 0
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.setGate(func(context.Context, fakeOp) error { return nil })
-		report, err := i.gracefully("n0").Wait(t.Context())
+		report, err := i.startGracefulFailover("n0").Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		i.world.mu.Lock()
@@ -151,7 +151,7 @@ func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 				}
 				return nil
 			})
-			run := i.gracefully("n0")
+			run := i.startGracefulFailover("n0")
 			reaches(t, run, reached)
 			require.NoError(t, run.Stop(t.Context()))
 			report, err := run.Wait(t.Context())
@@ -162,7 +162,7 @@ func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 				assert.Equal(t, Active, i.members()[0].Membership)
 			} else if report.Outcome == Failed { // something hung in its failover, which is not stopped
 				assert.Error(t, report.Failover.Err)
-				require.NoError(t, i.failOver(giveUp("n0")).Err)
+				require.NoError(t, i.failOver(failoverOf("n0")).Err)
 			}
 			require.NoError(t, i.janitor().Problem())
 			assert.Equal(t, i.before, i.world.data())

@@ -19,16 +19,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// failOver gives nodes up that are down, after asking what that would do.
+// failOver takes nodes down and fails them over. It checks that CheckFailover has predicted the result.
 func (i *interrupted) failOver(request FailoverRequest) *FailoverReport {
 	i.t.Helper()
 	for _, node := range request.Nodes {
-		i.world.giveUp(node)
+		i.world.takeDownForFailover(node)
 	}
 	state, err := i.cluster.State(i.t.Context())
 	require.NoError(i.t, err)
 	before := i.chains()
-	foretold, err := i.cluster.CheckFailover(i.t.Context(), request)
+	predicted, err := i.cluster.CheckFailover(i.t.Context(), request)
 	require.NoError(i.t, err)
 	moving := state != Idle
 	if !moving {
@@ -37,7 +37,7 @@ func (i *interrupted) failOver(request FailoverRequest) *FailoverReport {
 	report, err := i.cluster.Failover(i.t.Context(), request)
 	require.NoError(i.t, err)
 	if !moving {
-		require.Equal(i.t, effectOf(report), effectOf(foretold))
+		require.Equal(i.t, effectOf(report), effectOf(predicted))
 	}
 	return report
 }
@@ -52,13 +52,13 @@ func effectOf(report *FailoverReport) (effects []BucketFailover) {
 	return effects
 }
 
-func giveUp(names ...string) FailoverRequest { return FailoverRequest{Nodes: names} }
+func failoverOf(names ...string) FailoverRequest { return FailoverRequest{Nodes: names} }
 
 func TestANodeIsFailedOver(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		before := i.chains()
 		began := time.Now()
-		report := i.failOver(giveUp("n0"))
+		report := i.failOver(failoverOf("n0"))
 		require.NoError(t, report.Err)
 		assert.Empty(t, report.Cause)
 		assert.LessOrEqual(t, time.Since(began), 10*time.Second)
@@ -107,12 +107,11 @@ func TestANodeIsFailedOver(t *testing.T) {
 	})
 }
 
-// Two at once, and the third copy has it all.
-// Two of three copies may have a durable write that the third lacks, and which nobody else can tell of.
-func TestTwoNodesAreFailedOverAtOnce(t *testing.T) {
+// The two copies may have a durable write that the third lacks, and no other node can know that.
+func TestFailingOverTwoOfThreeCopiesNeedsConsent(t *testing.T) {
 	inFakes(t, 4, 4, BucketConfig{VBuckets: 8, Replicas: 2}, func(t *testing.T, i *interrupted) {
 		before := i.chains()
-		_, err := i.cluster.Failover(t.Context(), giveUp("n0", "n1"))
+		_, err := i.cluster.Failover(t.Context(), failoverOf("n0", "n1"))
 		var unsafe *UnsafeFailover
 		require.ErrorAs(t, err, &unsafe)
 		assert.Empty(t, unsafe.Lost)
@@ -125,15 +124,15 @@ func TestTwoNodesAreFailedOverAtOnce(t *testing.T) {
 	})
 }
 
-// What would lose data is refused before anything is changed.
+// It is refused before anything is changed.
 func TestAFailoverThatWouldLoseDataIsRefused(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		before := i.chains()
-		i.world.giveUp("n0")
-		i.world.giveUp("n1")
-		_, err := i.cluster.Failover(t.Context(), giveUp("n0", "n1"))
-		_, foretold := i.cluster.CheckFailover(t.Context(), giveUp("n0", "n1"))
-		assert.Equal(t, err, foretold)
+		i.world.takeDownForFailover("n0")
+		i.world.takeDownForFailover("n1")
+		_, err := i.cluster.Failover(t.Context(), failoverOf("n0", "n1"))
+		_, predicted := i.cluster.CheckFailover(t.Context(), failoverOf("n0", "n1"))
+		assert.Equal(t, err, predicted)
 		var unsafe *UnsafeFailover
 		require.ErrorAs(t, err, &unsafe)
 		var lost []uint16
@@ -157,37 +156,37 @@ func TestAFailoverThatWouldLoseDataIsRefused(t *testing.T) {
 			assert.Empty(t, i.chains()[vb].Members(), "no empty active")
 		}
 		assert.Equal(t, i.before, i.world.data())
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 
 		_, err = i.cluster.Failover(t.Context(), FailoverRequest{Nodes: []string{"n2", "n3"}, AllowUnsafe: true})
 		require.ErrorIs(t, err, ErrNoNodesLeft)
-		_, err = i.cluster.Failover(t.Context(), giveUp("n9"))
+		_, err = i.cluster.Failover(t.Context(), failoverOf("n9"))
 		require.ErrorIs(t, err, ErrUnknownNode)
-		_, err = i.cluster.Failover(t.Context(), giveUp())
+		_, err = i.cluster.Failover(t.Context(), failoverOf())
 		require.Error(t, err)
-		for _, refused := range []FailoverRequest{{Nodes: []string{"n2", "n3"}, AllowUnsafe: true}, giveUp("n9"), giveUp()} {
+		for _, refused := range []FailoverRequest{{Nodes: []string{"n2", "n3"}, AllowUnsafe: true}, failoverOf("n9"), failoverOf()} {
 			_, err := i.cluster.Failover(t.Context(), refused)
-			_, foretold := i.cluster.CheckFailover(t.Context(), refused)
-			assert.Equal(t, err, foretold)
+			_, predicted := i.cluster.CheckFailover(t.Context(), refused)
+			assert.Equal(t, err, predicted)
 		}
 	})
 }
 
 // Otherwise the copies of a node that was only asked about would count as outdated, and the next node could not be failed over.
-func TestAskingAboutAFailoverLeavesNoTrace(t *testing.T) {
+func TestCheckFailoverChangesNothing(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		for _, node := range []string{"n1", "n2"} {
-			_, err := i.cluster.CheckFailover(t.Context(), giveUp(node))
+			_, err := i.cluster.CheckFailover(t.Context(), failoverOf(node))
 			require.NoError(t, err)
 		}
-		_, err := i.cluster.Failover(t.Context(), giveUp("n1", "n2"))
+		_, err := i.cluster.Failover(t.Context(), failoverOf("n1", "n2"))
 		require.ErrorAs(t, err, new(*UnsafeFailover), "nor does one that is refused")
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		i.requireServed("n0")
 	})
 }
 
-// Of the surviving copies the one that has all that the others have becomes active, whatever its place in the chain.
+// The surviving copy that contains all the others becomes active, whatever its place in the chain.
 func TestTheCopyWithTheMostHistoryIsPromoted(t *testing.T) {
 	inFakes(t, 3, 3, BucketConfig{VBuckets: 6, Replicas: 2}, func(t *testing.T, i *interrupted) {
 		for vb, chain := range i.chains() {
@@ -196,7 +195,7 @@ func TestTheCopyWithTheMostHistoryIsPromoted(t *testing.T) {
 			}
 		}
 		old := i.chains()
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		for vb, chain := range old {
 			if chain.Active() == "n0" {
 				assert.Equal(t, []string{chain[2], chain[1], ""}, []string(i.chains()[vb]))
@@ -220,13 +219,13 @@ func (i *interrupted) contradict() (vb uint16) {
 	return vb
 }
 
-// Copies that contradict each other are left alone, with both histories in the report; the others are failed over. Whoever
-// accepts the loss has one of them promoted, and keeps the other's data.
-func TestSurvivorsThatContradictEachOther(t *testing.T) {
+// Diverged copies are left alone, with both histories in the report, while the other vbuckets are failed over. With AllowUnsafe, one of them is
+// promoted, and the other's data is kept.
+func TestDivergedSurvivorsAreOnlyPromotedWithConsent(t *testing.T) {
 	inFakes(t, 3, 3, BucketConfig{VBuckets: 6, Replicas: 2}, func(t *testing.T, i *interrupted) {
 		vb := i.contradict()
 		old := i.chains()[vb]
-		report := i.failOver(giveUp("n0"))
+		report := i.failOver(failoverOf("n0"))
 		var conflict *Conflict
 		require.ErrorAs(t, report.Err, &conflict)
 		require.Len(t, conflict.Copies, 2)
@@ -255,13 +254,12 @@ func TestSurvivorsThatContradictEachOther(t *testing.T) {
 	})
 }
 
-// A survivor that is silent may have more than those that answer, or be the active: what depends on it waits until it
-// answers, or is given up too.
-func TestASilentSurvivorHoldsUpWhatDependsOnIt(t *testing.T) {
+// A silent survivor may have more than those that answer, or be the active. Its vbuckets wait until it answers, or is failed over too.
+func TestASilentSurvivorOnlyDelaysItsOwnVBuckets(t *testing.T) {
 	inFakes(t, 4, 4, BucketConfig{VBuckets: 12, Replicas: 2}, func(t *testing.T, i *interrupted) {
 		old := i.chains()
 		i.world.setDown("n1", true)
-		report := i.failOver(giveUp("n0"))
+		report := i.failOver(failoverOf("n0"))
 		var waiting *WaitingForNodes
 		require.ErrorAs(t, report.Err, &waiting)
 		assert.Equal(t, []string{"n1"}, waiting.Nodes)
@@ -274,18 +272,18 @@ func TestASilentSurvivorHoldsUpWhatDependsOnIt(t *testing.T) {
 				require.NoError(t, refused)
 			}
 		}
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 
 		i.world.setDown("n1", false)
-		require.NoError(t, i.failOver(giveUp("n0")).Err, "the same again")
+		require.NoError(t, i.failOver(failoverOf("n0")).Err, "the same again")
 		i.requireServed("n0")
 	})
 }
 
-// A node that comes back after it was given up is told that its copies are dead. Nothing of it is deleted.
-func TestANodeThatComesBackIsNoSecondActive(t *testing.T) {
+// Its copies are set to dead, and none is deleted.
+func TestAFailedOverNodeThatReturnsIsDemoted(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		had := len(i.world.nodes["n0"].copies)
 		stale := 0
 		for _, c := range i.world.nodes["n0"].copies {
@@ -304,18 +302,17 @@ func TestANodeThatComesBackIsNoSecondActive(t *testing.T) {
 	})
 }
 
-// A node that lives while it is given up stops being the active before another becomes it.
-func TestALivingNodeIsCalmedBeforeAnotherIsPromoted(t *testing.T) {
+func TestARunningNodeIsDemotedBeforeAnotherIsPromoted(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		report, err := i.cluster.Failover(t.Context(), giveUp("n0"))
+		report, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.Empty(t, i.world.wrong, "there never were two")
+		assert.Empty(t, i.world.violations, "there never were two")
 		i.requireServed("n0")
 	})
 }
 
-// It may be told to stop writes, and then that its copies are dead, but is waited for only once.
+// The failover would first stop the node's writes and then set its copies to dead, but it waits for the node only once.
 func TestAFrozenNodeHoldsUpItsFailoverOnce(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
@@ -329,7 +326,7 @@ func TestAFrozenNodeHoldsUpItsFailoverOnce(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		began := time.Now()
-		report, err := i.cluster.Failover(t.Context(), giveUp("n0"))
+		report, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		assert.Equal(t, 2*time.Second, time.Since(began))
@@ -349,10 +346,10 @@ func TestAFailoverStopsARebalance(t *testing.T) {
 		second := make(chan error, 1)
 		go func() {
 			synctest.Wait()
-			_, err := i.cluster.Failover(t.Context(), giveUp("n1"))
+			_, err := i.cluster.Failover(t.Context(), failoverOf("n1"))
 			second <- err
 		}()
-		report, err := i.cluster.Failover(t.Context(), giveUp("n1")) // it lives: if it were down, the rebalance might fail before
+		report, err := i.cluster.Failover(t.Context(), failoverOf("n1")) // it lives: if it were down, the rebalance might fail before
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		require.ErrorIs(t, <-second, ErrFailoverRunning)
@@ -366,7 +363,7 @@ func TestAFailoverStopsARebalance(t *testing.T) {
 	})
 }
 
-// A copy that changes its state while somebody streams from it may leave him with half of what it has, or make him active.
+// A producer that changes its state during a stream may leave the consumer with half of its data, or make the consumer active.
 func TestAFailoverClosesStreamsBeforeItSetsStates(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.chains()
@@ -380,7 +377,7 @@ func TestAFailoverClosesStreamsBeforeItSetsStates(t *testing.T) {
 		i.world.mu.Unlock()
 		i.world.replications[other].set(uint16(vb), promoted) // what a move has left
 		ops := i.journal()
-		report, err := i.cluster.Failover(t.Context(), giveUp("n0"))
+		report, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		closed := slices.IndexFunc(ops(), func(op fakeOp) bool { return op.What == "close" })
@@ -391,10 +388,9 @@ func TestAFailoverClosesStreamsBeforeItSetsStates(t *testing.T) {
 	})
 }
 
-// A manager that dies between the rebalance and the failover, or in the failover, goes on with that when it is opened again.
-func TestAFailoverIsGoneOnWithAfterACrash(t *testing.T) {
+func TestTheNextManagerCompletesAnInterruptedFailover(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.giveUp("n0")
+		i.world.takeDownForFailover("n0")
 		reached, reach := signal()
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What == "state active" {
@@ -406,14 +402,14 @@ func TestAFailoverIsGoneOnWithAfterACrash(t *testing.T) {
 		})
 		failed := make(chan error, 1)
 		go func() {
-			_, err := i.cluster.Failover(context.Background(), giveUp("n0"))
+			_, err := i.cluster.Failover(context.Background(), failoverOf("n0"))
 			failed <- err
 		}()
 		<-reached
 		i.close()
 		require.Error(t, <-failed)
 		i.world.setGate(nil)
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		synctest.Wait()
 		state, err := i.cluster.State(t.Context())
 		require.NoError(t, err)
@@ -425,8 +421,8 @@ func TestAFailoverIsGoneOnWithAfterACrash(t *testing.T) {
 	})
 }
 
-// What was refused is forgotten: the next rebalance is the one that was asked for, and whoever asked hears of its end.
-func TestARebalanceThatAFailoverRefusedIsForgotten(t *testing.T) {
+// The next rebalance runs with its own request, and its caller gets its report.
+func TestARebalanceThatIsRefusedDuringAFailoverIsNotQueued(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		promoting, tried := make(chan struct{}), make(chan struct{})
 		promote := sync.OnceFunc(func() { close(promoting) })
@@ -438,7 +434,7 @@ func TestARebalanceThatAFailoverRefusedIsForgotten(t *testing.T) {
 			return nil
 		})
 		var failover sync.WaitGroup
-		failover.Go(func() { i.failOver(giveUp("n0")) })
+		failover.Go(func() { i.failOver(failoverOf("n0")) })
 		<-promoting
 		_, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n1", "n2"}})
 		require.ErrorIs(t, err, ErrFailoverRunning)
@@ -457,16 +453,16 @@ func TestARebalanceThatAFailoverRefusedIsForgotten(t *testing.T) {
 	})
 }
 
-func TestNothingIsCreatedNorPlannedDuringAFailover(t *testing.T) {
+func TestCreateBucketAndPlanAreRefusedDuringAFailover(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		promoting, letGo := i.holdAt("state active")
+		promoting, release := i.holdAt("state active")
 		failed := make(chan *FailoverReport, 1)
-		go func() { failed <- i.failOver(giveUp("n0")) }()
+		go func() { failed <- i.failOver(failoverOf("n0")) }()
 		<-promoting
 		assert.ErrorIs(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "another", VBuckets: 4}), ErrFailoverRunning)
 		_, err := i.cluster.Plan(t.Context(), Request{})
 		assert.ErrorIs(t, err, ErrFailoverRunning)
-		letGo()
+		release()
 		require.NoError(t, (<-failed).Err)
 		i.requireServed("n0")
 	})

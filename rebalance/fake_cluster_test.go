@@ -19,17 +19,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// interrupted is a cluster of fakes in the middle of a rebalance from three nodes to four with one leaving.
+// interrupted is a manager on a [fakeWorld]. By default it has three nodes with a bucket, and [request] swaps one of them for a fourth.
 type interrupted struct {
 	t       *testing.T
 	world   *fakeWorld
 	store   store.Store
 	cluster *Cluster
 	before  map[uint16]uint64
-	// retry is for those that are opened again.
+	// retry configures the managers that reopen starts.
 	retry  RetryConfig
 	limits Limits
-	// resumes makes the next manager go on with a rebalance, as if all nodes had agents of their own.
+	// resumes makes the next manager resume a rebalance, as if all nodes had agents of their own.
 	resumes bool
 }
 
@@ -57,7 +57,7 @@ func inFakes(t *testing.T, nodes, members int, bucket BucketConfig, test func(t 
 		i.openWith(members, bucket)
 		defer func() { i.close() }()
 		test(t, i)
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 	})
 }
 
@@ -87,8 +87,8 @@ func (i *interrupted) open(nodes int) {
 	require.NoError(i.t, err)
 }
 
-// reopened is the cluster opened again on its store, with these nodes in the configuration.
-func (i *interrupted) reopened(nodes ...Node) error {
+// reopen opens the cluster again on its store, with these nodes in the configuration.
+func (i *interrupted) reopen(nodes ...Node) error {
 	i.close()
 	config, err := settings.Check(Config{Store: i.store, Nodes: nodes, JanitorInterval: 24 * time.Hour, Retry: i.retry})
 	require.NoError(i.t, err)
@@ -108,8 +108,8 @@ func (i *interrupted) members() []Member {
 	return members
 }
 
-// records reports whether the store has a rebalance that somebody may go on with.
-func (i *interrupted) records() bool {
+// hasRunningRecord reports whether the store has a rebalance that the next manager may resume.
+func (i *interrupted) hasRunningRecord() bool {
 	_, _, err := i.store.Get(i.t.Context(), "running")
 	if !errors.Is(err, store.ErrNotFound) {
 		require.NoError(i.t, err)
@@ -138,8 +138,8 @@ func (i *interrupted) close() {
 	require.NoError(i.t, i.cluster.Close(context.Background()))
 }
 
-// repaired lets the janitor look after the cluster and completes the rebalance.
-func (i *interrupted) repaired() {
+// requireRecovery checks that one run of the janitor repairs the cluster, and that another rebalance then completes without any loss.
+func (i *interrupted) requireRecovery() {
 	i.t.Helper()
 	i.world.setGate(nil)
 	janitor, err := i.cluster.Janitor(i.t.Context())
@@ -160,7 +160,7 @@ func (i *interrupted) repaired() {
 	require.NoError(i.t, err)
 	require.NoError(i.t, report.Err)
 	require.Equal(i.t, i.before, i.world.data())
-	require.Empty(i.t, i.world.wrong)
+	require.Empty(i.t, i.world.violations)
 	m, err := i.cluster.Map(i.t.Context(), "orders")
 	require.NoError(i.t, err)
 	require.True(i.t, m.Balanced(request.Keep...))
@@ -212,7 +212,7 @@ func (i *interrupted) janitor() JanitorReport {
 	return report
 }
 
-// journal notes the operations that come to the gate from now on; what it returns gives those so far.
+// journal starts recording the operations that reach the gate. The result returns those recorded so far.
 func (i *interrupted) journal() func() []fakeOp {
 	var ops []fakeOp
 	i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -229,7 +229,7 @@ func (i *interrupted) journal() func() []fakeOp {
 	}
 }
 
-func whats(ops []fakeOp) map[string]int {
+func countByKind(ops []fakeOp) map[string]int {
 	counts := map[string]int{}
 	for _, op := range ops {
 		counts[op.What]++
@@ -237,7 +237,7 @@ func whats(ops []fakeOp) map[string]int {
 	return counts
 }
 
-// damage changes copies behind everybody's back.
+// damage changes or deletes a copy without the manager's knowledge.
 func (i *interrupted) damage(node string, vb uint16, state mcbp.VBucketState) {
 	i.world.mu.Lock()
 	defer i.world.mu.Unlock()
@@ -248,14 +248,13 @@ func (i *interrupted) damage(node string, vb uint16, state mcbp.VBucketState) {
 	i.world.nodes[node].copies[vb].state = state
 }
 
-// signal is a channel that is closed when somebody says so, the first time.
+// signal returns a channel, and a function that closes it on its first call.
 func signal() (reached chan struct{}, reach func()) {
 	reached = make(chan struct{})
 	return reached, sync.OnceFunc(func() { close(reached) })
 }
 
-// requireServed checks that the actives are where the map says, that the nodes that are given up have no part in it, and
-// that nothing is lost.
+// requireServed checks that the actives are where the map says, that the map lists none of the given nodes, and that nothing is lost.
 func (i *interrupted) requireServed(without ...string) {
 	i.t.Helper()
 	for vb, chain := range i.chains() {
@@ -265,13 +264,13 @@ func (i *interrupted) requireServed(without ...string) {
 		require.Equal(i.t, mcbp.VBucketActive, i.world.nodes[chain.Active()].copies[uint16(vb)].state, "vb %d", vb)
 	}
 	require.Equal(i.t, i.before, i.world.data())
-	require.Empty(i.t, i.world.wrong)
+	require.Empty(i.t, i.world.violations)
 }
 
-// holdAt holds up every operation of a kind until letGo.
-func (i *interrupted) holdAt(what string) (reached chan struct{}, letGo func()) {
+// holdAt blocks every operation of one kind until release is called.
+func (i *interrupted) holdAt(what string) (reached chan struct{}, release func()) {
 	reached, reach := signal()
-	let, letGo := signal()
+	let, release := signal()
 	i.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.What != what {
 			return nil
@@ -284,10 +283,10 @@ func (i *interrupted) holdAt(what string) (reached chan struct{}, letGo func()) 
 			return context.Cause(ctx)
 		}
 	})
-	return reached, letGo
+	return reached, release
 }
 
-// once calls f at the first operation that is like that.
+// once calls f at the first operation for which at returns true.
 func (i *interrupted) once(at func(op fakeOp) bool, f func(ctx context.Context, op fakeOp) error) {
 	happened := false
 	i.world.setGate(func(ctx context.Context, op fakeOp) error {

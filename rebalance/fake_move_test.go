@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// moveWorld is one vbucket over fakes, and the processes that ship to move it from any chain to any other, as a rebalance
-// would. Its nodes are A (n0), B (n1), C (n2) and a new one, N (n3).
+// moveWorld is one vbucket on fake nodes, which the production code moves from any chain to any other, as a rebalance would. Its nodes are A (n0), B
+// (n1), C (n2) and a new one, N (n3).
 type moveWorld struct {
 	*interrupted
 }
@@ -32,8 +32,8 @@ const (
 	nodeN = "n3"
 )
 
-// everybody holds the bucket.
-func everybody() []string { return []string{nodeA, nodeB, nodeC, nodeN} }
+// allNodes returns the servers of the bucket.
+func allNodes() []string { return []string{nodeA, nodeB, nodeC, nodeN} }
 
 // inMoveWorld runs a test on a vbucket with a chain and, where that has an active, 100 documents. Nothing may have gone
 // wrong in it, and no data may be lost.
@@ -45,7 +45,7 @@ func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *mov
 		defer func() { w.close() }()
 		w.begin(chain)
 		test(t, w)
-		assert.Empty(t, w.world.wrong)
+		assert.Empty(t, w.world.violations)
 	})
 }
 
@@ -57,10 +57,10 @@ func (w *moveWorld) begin(chain vbmap.Chain) {
 		clear(node.copies)
 	}
 	w.world.mu.Unlock()
-	for _, node := range everybody() {
+	for _, node := range allNodes() {
 		w.world.replications[node].set(0, "")
 	}
-	w.edit(func(doc *store.BucketDoc) { doc.Servers, doc.Map = everybody(), vbmap.Map{chain} })
+	w.edit(func(doc *store.BucketDoc) { doc.Servers, doc.Map = allNodes(), vbmap.Map{chain} })
 	if chain.Active() != "" {
 		require.NoError(w.t, w.janitor().Problem())
 		w.world.write(100)
@@ -90,7 +90,7 @@ func (w *moveWorld) startMove(wanted vbmap.Chain) (ended chan movesEnd) {
 	require.NoError(w.t, err)
 	require.NoError(w.t, env.buckets.Claim(ctx, "orders", epoch))
 	w.edit(func(doc *store.BucketDoc) { doc.Target = vbmap.Map{wanted} })
-	_, err = env.nodes.Workers.Prepare(ctx, "orders", everybody(), epoch)
+	_, err = env.nodes.Workers.Prepare(ctx, "orders", allNodes(), epoch)
 	require.NoError(w.t, err)
 	doc, err := env.buckets.Get(ctx, "orders")
 	require.NoError(w.t, err)
@@ -167,7 +167,7 @@ func (w *moveWorld) topology(node string) [][]string {
 // streams is consumer to producer.
 func (w *moveWorld) streams() map[string]string {
 	streams := map[string]string{}
-	for _, node := range everybody() {
+	for _, node := range allNodes() {
 		if producer := w.world.replications[node].stream(0); producer != "" {
 			streams[node] = producer
 		}

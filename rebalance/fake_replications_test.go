@@ -69,7 +69,7 @@ func (r *fakeReplications) carry(vb uint16, documents uint64) {
 	}
 }
 
-// fakeCall is a change under way. Its caller can be sent away while it goes on.
+// fakeCall is a change in progress. Its caller may get ErrSuperseded while the change continues.
 type fakeCall struct {
 	epoch      uint64
 	superseded chan struct{}
@@ -198,7 +198,7 @@ func (r *fakeReplications) point(ctx context.Context, vb uint16, producer string
 	}
 	if was := r.stream(vb); was != "" && producer != "" {
 		r.world.mu.Lock()
-		r.world.sayf("vb %d: %s streams from %s when it is to stream from %s", vb, r.node, was, producer)
+		r.world.violatef("vb %d: %s streams from %s when it is to stream from %s", vb, r.node, was, producer)
 		r.world.mu.Unlock()
 	}
 	what := "open"
@@ -268,7 +268,7 @@ func (r *fakeReplications) Takeover(ctx context.Context, epoch uint64, _ string,
 }
 
 // takeover can be broken off at four places: before anything has happened, with both still ready to go on, with nobody
-// active, and with its success untold.
+// active, and after it has succeeded but before that is reported.
 func (r *fakeReplications) takeover(ctx context.Context, vb uint16, producer string) error {
 	if err := r.world.pass(ctx, r.node, "takeover", vb); err != nil {
 		return err

@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
 
-// fakeWorld is the nodes of one bucket in memory: what engines do to vbuckets, as far as this package can see it. Every
-// operation passes a gate first, where a test can refuse it, hold it up, or look on.
+// fakeWorld is the nodes of one bucket in memory: what engines do to vbuckets, as far as this package can see it. Every operation first passes a
+// gate, where a test can refuse, block or observe it.
 type fakeWorld struct {
 	// gate is called without locks held, before the operation happens. A refused operation has not happened. Ops are
 	// numbered from 1 in the order in which they come to the gate.
@@ -28,13 +28,13 @@ type fakeWorld struct {
 	nodes  map[string]*fakeNode
 	number int
 	lastID uint64
-	// wrong lists what must never happen and did.
-	wrong []string
-	// down are the nodes that answer nothing and stream nothing. What they take themselves for, nobody sees.
+	// violations lists the invariants that were violated.
+	violations []string
+	// down are the nodes that answer nothing and stream nothing, so the states of their copies are invisible.
 	down map[string]bool
 	// flushed means that documents are deleted on request.
 	flushed bool
-	// failedOver are nodes that were given up, and may be up again.
+	// failedOver are nodes that were failed over, and may be up again.
 	failedOver map[string]bool
 	// estimate and seqno, if they are set, say how far a backfill is and what a node's seqnos are.
 	estimate func(vb uint16) kv.Estimate
@@ -115,7 +115,7 @@ func (w *fakeWorld) pass(ctx context.Context, node, what string, vb uint16) erro
 	return err
 }
 
-// errDown is what is said of a node that is down.
+// errDown is the error of every operation on a node that is down.
 var errDown = errors.New("connection refused")
 
 // setDown takes a node down, or up again. Its copies stay; streams from it and into it are gone.
@@ -125,8 +125,8 @@ func (w *fakeWorld) setDown(node string, down bool) {
 	w.down[node] = down
 }
 
-// giveUp says that a node is down and is being given up: from now on others may become active of what it is the active of.
-func (w *fakeWorld) giveUp(node string) {
+// takeDownForFailover takes a node down for a failover: from now on, other copies of its vbuckets may become active.
+func (w *fakeWorld) takeDownForFailover(node string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.down[node], w.failedOver[node] = true, true
@@ -138,8 +138,9 @@ func (w *fakeWorld) setGate(gate func(ctx context.Context, op fakeOp) error) {
 	w.gate, w.number = gate, 0
 }
 
-func (w *fakeWorld) sayf(format string, args ...any) {
-	w.wrong = append(w.wrong, fmt.Sprintf(format, args...))
+// violatef records something that must never happen.
+func (w *fakeWorld) violatef(format string, args ...any) {
+	w.violations = append(w.violations, fmt.Sprintf(format, args...))
 }
 
 // branch begins a new branch of a copy's history.
@@ -159,7 +160,7 @@ func (w *fakeWorld) setState(node string, vb uint16, state mcbp.VBucketState, to
 		w.branch(c)
 		copies[vb] = c
 		if state == mcbp.VBucketActive && w.holders(vb) > 0 && !w.flushed {
-			w.sayf("vb %d: %s is made active from nothing while others have data", vb, node)
+			w.violatef("vb %d: %s is made active from nothing while others have data", vb, node)
 		}
 	}
 	if state == mcbp.VBucketActive && c.state != mcbp.VBucketActive {
@@ -174,7 +175,7 @@ func (w *fakeWorld) setState(node string, vb uint16, state mcbp.VBucketState, to
 func (w *fakeWorld) activated(node string, vb uint16) {
 	for other, n := range w.nodes {
 		if c := n.copies[vb]; other != node && c != nil && c.state == mcbp.VBucketActive && !w.failedOver[other] {
-			w.sayf("vb %d: %s becomes active while %s is", vb, node, other)
+			w.violatef("vb %d: %s becomes active while %s is", vb, node, other)
 		}
 	}
 }
@@ -183,11 +184,11 @@ func (w *fakeWorld) activated(node string, vb uint16) {
 func (w *fakeWorld) admitted(node string) {
 	for vb, c := range w.nodes[node].copies {
 		if w.failedOver[node] && c.state == mcbp.VBucketActive {
-			w.sayf("vb %d: clients are let in on %s, which was failed over", vb, node)
+			w.violatef("vb %d: clients are let in on %s, which was failed over", vb, node)
 		}
 		for other, n := range w.nodes {
 			if o := n.copies[vb]; other != node && c.state == mcbp.VBucketActive && o != nil && o.state == mcbp.VBucketActive && !w.failedOver[other] {
-				w.sayf("vb %d: clients are let in on %s while %s is active too", vb, node, other)
+				w.violatef("vb %d: clients are let in on %s while %s is active too", vb, node, other)
 			}
 		}
 	}
@@ -210,7 +211,7 @@ func (w *fakeWorld) remove(node string, vb uint16) {
 	before := w.holders(vb)
 	delete(w.nodes[node].copies, vb)
 	if before == 1 && w.holders(vb) == 0 && !w.flushed {
-		w.sayf("vb %d: %s deletes the last data", vb, node)
+		w.violatef("vb %d: %s deletes the last data", vb, node)
 	}
 }
 
@@ -226,7 +227,7 @@ func (w *fakeWorld) copyData(producer, consumer string, vb uint16) error {
 		return mcbp.StatusNotMyVBucket
 	}
 	if to.high > from.high {
-		w.sayf("vb %d: %s rolls back from %d to %d", vb, consumer, to.high, from.high)
+		w.violatef("vb %d: %s rolls back from %d to %d", vb, consumer, to.high, from.high)
 	}
 	if r := w.replications[consumer]; r != nil && from.high > to.high {
 		r.carry(vb, from.high-to.high)
@@ -265,14 +266,14 @@ func (w *fakeWorld) write(documents uint64) {
 	}
 }
 
-// tell sets what nodes say of backfills and seqnos; nil is the truth.
-func (w *fakeWorld) tell(estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
+// overrideStats changes what nodes report about backfills and seqnos. With nil they report the truth.
+func (w *fakeWorld) overrideStats(estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.estimate, w.seqno = estimate, seqno
 }
 
-func (w *fakeWorld) told() (func(vb uint16) kv.Estimate, func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
+func (w *fakeWorld) statOverrides() (func(vb uint16) kv.Estimate, func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.estimate, w.seqno
@@ -288,7 +289,7 @@ type fakeKV struct {
 	reset context.CancelCauseFunc
 }
 
-// restart is that of a node's engine: its bucket is not there before it is created again, with what is on disk, and nobody is let in.
+// restart restarts a node's engine. Its bucket is missing until it is created again from the data on disk, and clients are not admitted.
 func (w *fakeWorld) restart(node string) {
 	w.mu.Lock()
 	n := w.nodes[node]
@@ -299,11 +300,11 @@ func (w *fakeWorld) restart(node string) {
 	for consumer, r := range into {
 		r.broken(func(producer string) bool { return consumer == node || producer == node })
 	}
-	w.reconnected(node)
+	w.reconnect(node)
 }
 
-// reconnected has all connections to a node lost, and made again.
-func (w *fakeWorld) reconnected(node string) {
+// reconnect drops all connections to a node, and opens them again.
+func (w *fakeWorld) reconnect(node string) {
 	w.mu.Lock()
 	connections := slices.Clone(w.connections)
 	w.mu.Unlock()
@@ -444,7 +445,7 @@ func (k *fakeKV) VBucketSeqno(ctx context.Context, vb uint16) (kv.SeqnoInfo, err
 	}
 	c, err := k.copyOf(vb)
 	is := kv.SeqnoInfo{High: c.high, Persisted: c.high, UUID: uuidOf(c)}
-	if _, told := k.world.told(); told != nil && err == nil {
+	if _, told := k.world.statOverrides(); told != nil && err == nil {
 		is = told(k.node, vb, is)
 	}
 	return is, err
@@ -466,7 +467,7 @@ func (k *fakeKV) TakeoverEstimate(ctx context.Context, vb uint16, _ string) (kv.
 		return kv.Estimate{}, err
 	}
 	_, err := k.copyOf(vb)
-	if told, _ := k.world.told(); told != nil && err == nil {
+	if told, _ := k.world.statOverrides(); told != nil && err == nil {
 		return told(vb), nil
 	}
 	return kv.Estimate{Status: "in-memory"}, err
@@ -678,8 +679,8 @@ func (k *fakeKV) ClusterConfig(context.Context) ([]byte, error) {
 	return nil, mcbp.StatusKeyNotFound
 }
 
-// guest reports whether the node has nothing of the bucket: what it is told then is in no journal.
-func (k *fakeKV) guest() bool {
+// lacksBucket reports whether the node does not have the bucket. Maps for such a node don't pass the gate.
+func (k *fakeKV) lacksBucket() bool {
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
 	node := k.world.nodes[k.node]
@@ -690,7 +691,7 @@ func (k *fakeKV) SetClusterConfig(ctx context.Context, bucket string, _, revisio
 	if bucket == publish.NodeList {
 		return k.setNodeList(ctx, revision, config)
 	}
-	if !k.guest() {
+	if !k.lacksBucket() {
 		if err := k.pass(ctx, "configuration", 0); err != nil {
 			return err
 		}
@@ -699,14 +700,14 @@ func (k *fakeKV) SetClusterConfig(ctx context.Context, bucket string, _, revisio
 	defer k.world.mu.Unlock()
 	node := k.world.nodes[k.node]
 	if revision < node.revision { // the same once more is what a publisher that was started again sends
-		k.world.sayf("%s gets revision %d after %d", k.node, revision, node.revision)
+		k.world.violatef("%s gets revision %d after %d", k.node, revision, node.revision)
 	}
 	node.revision, node.config = revision, config
 	return nil
 }
 
 func (k *fakeKV) setNodeList(ctx context.Context, revision int64, config []byte) error {
-	if !k.guest() {
+	if !k.lacksBucket() {
 		if err := k.pass(ctx, "node list", 0); err != nil {
 			return err
 		}
@@ -715,13 +716,13 @@ func (k *fakeKV) setNodeList(ctx context.Context, revision int64, config []byte)
 	defer k.world.mu.Unlock()
 	node := k.world.nodes[k.node]
 	if revision < node.listRevision {
-		k.world.sayf("%s gets the node list of revision %d after %d", k.node, revision, node.listRevision)
+		k.world.violatef("%s gets the node list of revision %d after %d", k.node, revision, node.listRevision)
 	}
 	node.list, node.listRevision = string(config), revision
 	return nil
 }
 
-// after is how long a fake takes: long enough that the order of things is decided by it, and not by chance.
+// after waits for d in virtual time. Gates use it so that the order of operations depends on their durations, and not on chance.
 func after(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -774,8 +775,7 @@ func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value s
 	return nil
 }
 
-// kill is the end of a node's engine without a word, and its next start: it has lost the last documents of some vbuckets, and takes itself
-// for the active of those that its disk calls so.
+// kill crashes a node's engine and starts it again. It has lost the last documents of some vbuckets, and loads the listed vbuckets as active.
 func (w *fakeWorld) kill(node string, lost map[uint16]uint64, active ...uint16) {
 	w.mu.Lock()
 	for vb, c := range w.nodes[node].copies {

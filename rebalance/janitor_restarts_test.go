@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// In these tests the periodic janitor comes once a day: what happens at once is done without it.
+// In these tests the periodic janitor runs once a day, so it plays no part in them.
 
 // until waits for something that happens by itself, in virtual time, and well before the periodic janitor.
 func (i *interrupted) until(what string, condition func() bool) {
@@ -46,7 +46,7 @@ func (i *interrupted) settle(nodes ...string) {
 	i.janitor()
 }
 
-func TestANodeThatWasRestartedServesAgainAtOnce(t *testing.T) {
+func TestARestartedNodeServesAgainAtOnce(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.restart("n0")
 		i.settle("n0")
@@ -86,8 +86,8 @@ func TestAllNodesRestartedAtOnceComeUpByThemselves(t *testing.T) {
 	})
 }
 
-// The bucket, its data, the states, and only then the clients.
-func TestClientsComeInLast(t *testing.T) {
+// The order is: create the bucket, warm up, set the states, enable traffic.
+func TestARestartedNodeAdmitsClientsLast(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.chains()
 		vb := slices.IndexFunc(m, func(c vbmap.Chain) bool { return c[1] == "n0" })
@@ -99,7 +99,7 @@ func TestClientsComeInLast(t *testing.T) {
 		i.world.restart("n0")
 		require.NoError(t, after(t.Context(), 10*time.Second))
 		assert.False(t, i.admits("n0"), "it is still being read from disk")
-		assert.Zero(t, whats(ops())["state replica"]+whats(ops())["state dead"])
+		assert.Zero(t, countByKind(ops())["state replica"]+countByKind(ops())["state dead"])
 		i.world.mu.Lock()
 		i.world.nodes["n0"].cold = false
 		i.world.mu.Unlock()
@@ -118,10 +118,10 @@ func TestClientsComeInLast(t *testing.T) {
 // A stream may take long to come up again.
 func TestClientsDoNotWaitForTheStreams(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		_, letGo := i.holdAt("open")
+		_, release := i.holdAt("open")
 		i.world.restart("n0")
 		i.until("clients are let in", func() bool { return i.admits("n0") })
-		letGo()
+		release()
 		i.janitor()
 		i.requireServed()
 	})
@@ -152,12 +152,12 @@ func TestANodeThatWasRestartedDoesNotWaitForTheJanitor(t *testing.T) {
 	})
 }
 
-// What nobody could decide yet may be a copy of the past: it takes no writes, and all other vbuckets of the node do.
-func TestAnActiveThatIsNotDecidedTakesNoWritesAfterARestart(t *testing.T) {
+// An active whose replica does not answer may be outdated. It takes no writes, while the node's other vbuckets do.
+func TestAnUnverifiedActiveTakesNoWritesAfterARestart(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.chains()
 		i.world.setDown("n1", true)
-		i.world.reconnected("n1")
+		i.world.reconnect("n1")
 		i.world.restart("n0")
 		i.until("n0 serves", func() bool { return i.admits("n0") })
 		held, served := 0, 0
@@ -182,21 +182,21 @@ func TestAnActiveThatIsNotDecidedTakesNoWritesAfterARestart(t *testing.T) {
 	})
 }
 
-// A connection that was lost is no restart: nobody is shut out, and nothing is changed.
-func TestALostConnectionIsNoRestart(t *testing.T) {
+// Traffic stays enabled, and nothing is changed.
+func TestALostConnectionIsNotMistakenForARestart(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.janitor()
 		ops := i.journal()
-		i.world.reconnected("n1")
+		i.world.reconnect("n1")
 		require.NoError(t, after(t.Context(), time.Minute))
 		report := i.janitor()
 		require.NoError(t, report.Problem())
 		assert.Zero(t, report.Fixes())
-		assert.Zero(t, whats(ops())["enable traffic"])
+		assert.Zero(t, countByKind(ops())["enable traffic"])
 	})
 }
 
-func TestABucketThatIsBeingCreatedOrDeletedIsAskedForAgain(t *testing.T) {
+func TestCreateBucketIsRetriedAfterATemporaryFailure(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
 		i.world.nodes["n0"].creates = 5
@@ -208,12 +208,12 @@ func TestABucketThatIsBeingCreatedOrDeletedIsAskedForAgain(t *testing.T) {
 }
 
 // A node refuses a bucket that somebody has paused as if it had none.
-func TestAPausedBucketIsNoMissingOne(t *testing.T) {
+func TestAPausedBucketIsNotMistakenForAMissingOne(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
 		i.world.nodes["n0"].state = kv.BucketPaused
 		i.world.mu.Unlock()
-		i.world.reconnected("n0")
+		i.world.reconnect("n0")
 		var paused *BucketStateError
 		require.ErrorAs(t, i.janitor().Problem(), &paused)
 		assert.Equal(t, kv.BucketPaused, paused.State)
@@ -225,13 +225,13 @@ func TestAPausedBucketIsNoMissingOne(t *testing.T) {
 	})
 }
 
-// Clients with an old map may still turn to a node that was failed over. It is not theirs as long as it is that, nor before its copies
-// are no longer active. (The world notes it when clients are let in there.)
+// Clients with an old map may still connect to a failed-over node. It must not admit them until it is added back and its copies are no longer active.
+// The fake world records any violation.
 func TestANodeThatWasFailedOverAdmitsNobodyBeforeItsCopiesAreDead(t *testing.T) {
 	for _, planned := range []bool{false, true} {
 		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			i.world.giveUp("n0")
-			require.NoError(t, i.failOver(giveUp("n0")).Err)
+			i.world.takeDownForFailover("n0")
+			require.NoError(t, i.failOver(failoverOf("n0")).Err)
 			had := len(i.world.nodes["n0"].copies)
 			i.world.setDown("n0", false)
 			ops := i.journal()
@@ -264,10 +264,9 @@ func TestANodeThatWasFailedOverAdmitsNobodyBeforeItsCopiesAreDead(t *testing.T) 
 	}
 }
 
-// The rebalance says why it has ended, and the next one needs nobody's help.
-func TestAnEngineIsRestartedDuringARebalance(t *testing.T) {
+func TestARestartFailsTheRebalanceAndTheNextOneCompletes(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		moving, letGo := i.holdAt("takeover")
+		moving, release := i.holdAt("takeover")
 		run := i.start()
 		<-moving
 		i.world.restart("n1")
@@ -276,7 +275,7 @@ func TestAnEngineIsRestartedDuringARebalance(t *testing.T) {
 		var restarted *NodeRestartedError
 		require.ErrorAs(t, report.Err, &restarted)
 		assert.Equal(t, "n1", restarted.Node)
-		letGo()
+		release()
 		i.world.setGate(nil)
 		report, err = i.start().Wait(t.Context())
 		require.NoError(t, err)
@@ -286,11 +285,11 @@ func TestAnEngineIsRestartedDuringARebalance(t *testing.T) {
 	})
 }
 
-// It has lost nothing, and its first bucket is no reason to begin again.
-func TestANodeThatIsGivenABucketWasNotRestarted(t *testing.T) {
+// The node has lost nothing, so the rebalance need not prepare again.
+func TestANewNodesFirstBucketIsNotMistakenForARestart(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		creating, create := signal()
-		let, letGo := signal()
+		let, release := signal()
 		prepared, moving := 0, false
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			i.world.mu.Lock()
@@ -314,7 +313,7 @@ func TestANodeThatIsGivenABucketWasNotRestarted(t *testing.T) {
 		<-creating
 		require.NoError(t, i.cluster.nodes.Workers.Start(t.Context(), "orders", []string{"n3"}))
 		synctest.Wait()
-		letGo()
+		release()
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
@@ -322,11 +321,11 @@ func TestANodeThatIsGivenABucketWasNotRestarted(t *testing.T) {
 	})
 }
 
-// The janitor may have seen to a node that was restarted before the news of it is out.
-func TestLateNewsOfARestartEndsNoRebalance(t *testing.T) {
+// The janitor may have repaired a restarted node before the event is published.
+func TestALateRestartEventDoesNotFailARebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		looking, look := signal()
-		let, letGo := signal()
+		let, release := signal()
 		moving, move := signal()
 		goOn, letMove := signal()
 		warmUps := 0
@@ -360,7 +359,7 @@ func TestLateNewsOfARestartEndsNoRebalance(t *testing.T) {
 		require.True(t, i.admits("n1"))
 		run := i.start()
 		<-moving
-		letGo()
+		release()
 		synctest.Wait()
 		letMove()
 		report, err := run.Wait(t.Context())
@@ -369,15 +368,15 @@ func TestLateNewsOfARestartEndsNoRebalance(t *testing.T) {
 	})
 }
 
-// Before the first move there is nothing to break off: the node is looked at again.
-func TestAnEngineIsRestartedWhileARebalanceIsPrepared(t *testing.T) {
+// There is no move to abort yet, so the node is just checked again.
+func TestARestartBeforeTheFirstMoveDoesNotFailTheRebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		preparing, letGo := i.holdAt("prepare")
+		preparing, release := i.holdAt("prepare")
 		run := i.start()
 		<-preparing
 		i.world.restart("n1")
 		synctest.Wait()
-		letGo()
+		release()
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
@@ -385,9 +384,8 @@ func TestAnEngineIsRestartedWhileARebalanceIsPrepared(t *testing.T) {
 	})
 }
 
-// A client has written to the new active before the map was switched, and one of the two nodes is killed and comes back. One active is
-// left, which has everything that any of them has.
-func TestANodeIsKilledInATakeover(t *testing.T) {
+// A client has written to the new active before the map was switched. Then one of the two nodes is killed, and comes back.
+func TestAKillDuringATakeoverLeavesOneActiveWithAllSurvivingWrites(t *testing.T) {
 	long.Only(t)
 	for _, test := range []struct {
 		name string
@@ -436,7 +434,7 @@ func TestANodeIsKilledInATakeover(t *testing.T) {
 }
 
 // A replica comes back as an active, and a client deletes on it before it is admitted.
-func TestAnUnadmittedSecondActiveMakesNoConflict(t *testing.T) {
+func TestASecondActiveThatWasNeverAdmittedCausesNoConflict(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		chain := i.chains()[0]
@@ -451,8 +449,8 @@ func TestAnUnadmittedSecondActiveMakesNoConflict(t *testing.T) {
 	})
 }
 
-// Both were written to: nobody can decide that but the operator, and the error says how.
-func TestAConflictIsSettledAsItsErrorSays(t *testing.T) {
+// Both actives have taken writes, so only the operator can choose.
+func TestTheCommandInAConflictsErrorResolvesIt(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m := i.chains()
@@ -479,7 +477,7 @@ func TestAConflictIsSettledAsItsErrorSays(t *testing.T) {
 }
 
 // The copies are compared, an active is killed and comes back with less, and only then the streams are opened.
-func TestAnActiveIsKilledBetweenTheComparisonAndTheStreams(t *testing.T) {
+func TestAKillJustBeforeStreamsOpenRollsNoReplicaBack(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		chain := i.chains()[0]
 		i.world.replications[chain[1]].set(0, "")
@@ -517,7 +515,7 @@ func TestAnActiveIsKilledAtAnyPoint(t *testing.T) {
 		if slices.Contains(i.chains().Nodes(), active) {
 			i.settle(active)
 		}
-		i.repaired()
+		i.requireRecovery()
 	})
 	assertOften(t, killed)
 }

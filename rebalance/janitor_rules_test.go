@@ -20,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// What the janitor obeys whatever it finds, and in which order it repairs.
+// The rules that the janitor always obeys, and the order of its repairs. The tests are named after the rows of testdata/rows.txt.
 
 func TestRule_chains_answered(t *testing.T) {
 	t.Run("who is in neither chain is not waited for", func(t *testing.T) {
@@ -28,7 +28,7 @@ func TestRule_chains_answered(t *testing.T) {
 			w.damage(nodeB, 0, mcbp.VBucketMissing)
 			w.world.replications[nodeB].set(0, "")
 			w.silence(nodeN)
-			require.Error(t, w.janitor().Problem(), "that it does not answer is told")
+			require.Error(t, w.janitor().Problem(), "the silent node is reported")
 			w.world.setGate(nil)
 			w.requireChain(oldChain)
 		})
@@ -73,18 +73,18 @@ func TestRule_kept_if_histories_allow(t *testing.T) {
 	t.Run("the logs are read, and the one that contains the other is kept", func(t *testing.T) {
 		inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 			w.world.replications[nodeB].set(0, "")
-			w.promoteBehindEverybodysBack(nodeB, 7)
+			w.promoteSecretly(nodeB, 7)
 			done := w.journal()
 			require.NoError(t, w.janitor().Problem())
 			w.before = map[uint16]uint64{0: 107}
 			w.requireChain(vbmap.Chain{nodeB, ""})
-			assert.Positive(t, whats(done())["history"])
+			assert.Positive(t, countByKind(done())["history"])
 		})
 	})
 	t.Run("a log that cannot be read proves nothing", func(t *testing.T) {
 		inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 			w.world.replications[nodeB].set(0, "")
-			w.promoteBehindEverybodysBack(nodeB, 7)
+			w.promoteSecretly(nodeB, 7)
 			w.world.setGate(func(_ context.Context, op fakeOp) error {
 				if op.What == "history" {
 					return mcbp.StatusTemporaryFailure
@@ -97,8 +97,8 @@ func TestRule_kept_if_histories_allow(t *testing.T) {
 	})
 }
 
-// promoteBehindEverybodysBack makes a copy active, and has clients write to it.
-func (w *moveWorld) promoteBehindEverybodysBack(node string, documents uint64) {
+// promoteSecretly makes a copy active without the manager's knowledge, and lets clients write to it.
+func (w *moveWorld) promoteSecretly(node string, documents uint64) {
 	w.world.mu.Lock()
 	defer w.world.mu.Unlock()
 	c := w.world.nodes[node].copies[0]
@@ -107,7 +107,7 @@ func (w *moveWorld) promoteBehindEverybodysBack(node string, documents uint64) {
 	c.high += documents
 }
 
-// silence lets a node answer nothing any more.
+// silence makes a node stop answering.
 func (w *moveWorld) silence(node string) {
 	w.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.Node == node {
@@ -118,10 +118,10 @@ func (w *moveWorld) silence(node string) {
 	})
 }
 
-// twoActives lets both copies go on, each for itself.
+// twoActives makes both copies active, each with writes of its own.
 func (w *moveWorld) twoActives() {
 	w.world.replications[nodeB].set(0, "")
-	w.promoteBehindEverybodysBack(nodeB, 7)
+	w.promoteSecretly(nodeB, 7)
 	w.world.mu.Lock()
 	w.world.nodes[nodeA].copies[0].high += 5
 	w.world.mu.Unlock()
@@ -166,8 +166,8 @@ func TestRule_conflict_does_not_move(t *testing.T) {
 	})
 }
 
-// starts are the reasons of the janitor's runs from now on.
-func (i *interrupted) starts() func() []string {
+// janitorReasons starts recording why the janitor runs. The result returns the reasons since its last call.
+func (i *interrupted) janitorReasons() func() []string {
 	events := i.cluster.Events().Subscribe(1000)
 	return func() (reasons []string) {
 		synctest.Wait()
@@ -207,7 +207,7 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 						return ctx.Err()
 					}
 				})
-				reasons := i.starts()
+				reasons := i.janitorReasons()
 				run := i.start()
 				<-reached
 				assert.Equal(t, []string{"rebalance"}, reasons(), "before the moves, and not while they run")
@@ -223,7 +223,7 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 				require.NoError(t, err)
 				require.NoError(t, after(t.Context(), time.Minute))
 				assert.Equal(t, []string{test.want}, reasons())
-				i.repaired()
+				i.requireRecovery()
 			})
 		})
 	}
@@ -232,7 +232,7 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 func TestRule_runs_by_time(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.runJanitorEvery(time.Minute)
-		reasons := i.starts()
+		reasons := i.janitorReasons()
 		m := i.chains()
 		i.damage(m[0].Active(), 0, mcbp.VBucketDead)
 		require.NoError(t, after(t.Context(), 2*time.Minute+time.Second))
@@ -296,8 +296,8 @@ func TestOrder_no_stream_towards_an_active(t *testing.T) {
 	})
 }
 
-// Differs: what must have answered are the members of the chains, not every server. A copy that nobody needs goes when
-// the map says so, the active is active, and it has what the copy has.
+// Differs: only the members of the chains must have answered, not every server. An unneeded copy is deleted once
+// the map no longer lists it, the active is active, and the active contains the copy's data.
 func TestOrder_no_deletion_before_the_map(t *testing.T) {
 	lost := func(t *testing.T, w *moveWorld) {
 		w.refuseAt("takeover that has happened", nodeN, 1)
@@ -380,8 +380,8 @@ func TestOrder_no_deletion_before_the_map(t *testing.T) {
 	})
 }
 
-// A server of which nobody knows the address is one that does not answer.
-func TestAServerThatNobodyKnowsHoldsUpNobody(t *testing.T) {
+// A server without a known address counts as silent.
+func TestAnUnknownServerDoesNotBlockRepairs(t *testing.T) {
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.edit(func(doc *store.BucketDoc) { doc.Servers = append([]string{"n9"}, doc.Servers...) })
 		w.close()
@@ -394,8 +394,7 @@ func TestAServerThatNobodyKnowsHoldsUpNobody(t *testing.T) {
 	})
 }
 
-// An engine that is killed, or that was given older files, comes back with less than what it had fed its replicas with. They must not
-// be rolled back to it.
+// An engine that is killed, or that was given older files, comes back with less than it had sent to its replicas. They must not be rolled back.
 func TestRule_the_copy_that_has_most_becomes_active(t *testing.T) {
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.world.mu.Lock()

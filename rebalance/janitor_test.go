@@ -26,15 +26,15 @@ func TestTheJanitorLeavesAHealthyBucketAlone(t *testing.T) {
 		report := i.janitor()
 		require.NoError(t, report.Problem())
 		assert.Zero(t, report.Fixes())
-		done := whats(ops())
+		done := countByKind(ops())
 		for what := range done {
 			assert.Contains(t, []string{"prepare", "query", "release", "configuration"}, what)
 		}
 	})
 }
 
-// A periodic run of the janitor that finds nothing to do takes no epoch and writes nothing.
-func TestAPeriodicRunOnlyLooks(t *testing.T) {
+// It takes no epoch and writes nothing.
+func TestAPeriodicRunWithNothingToRepairOnlyReads(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		i.runJanitorEvery(time.Minute)
@@ -45,7 +45,7 @@ func TestAPeriodicRunOnlyLooks(t *testing.T) {
 		require.NoError(t, after(t.Context(), time.Minute+time.Second))
 		synctest.Wait()
 		assert.Equal(t, runs+1, i.cluster.JanitorRuns())
-		assert.Equal(t, map[string]int{"query": 3}, whats(ops()))
+		assert.Equal(t, map[string]int{"query": 3}, countByKind(ops()))
 		after, err := i.cluster.buckets.Get(t.Context(), "orders")
 		require.NoError(t, err)
 		assert.Equal(t, before, after)
@@ -88,7 +88,7 @@ func TestTheJanitorRepairsInTwoPhases(t *testing.T) {
 	})
 }
 
-// Who fences has time for it, or nobody learns which takeover is open.
+// The janitor must wait as long as fencing may take, or it would not learn which takeover is still open.
 func TestAPreparationWaitsForItsFences(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.damage(i.chains()[0].Active(), 0, mcbp.VBucketDead)
@@ -112,8 +112,8 @@ func TestAPreparationWaitsForItsFences(t *testing.T) {
 	})
 }
 
-// letIn are the nodes on which clients were let in.
-func letIn(ops []fakeOp) (nodes []string) {
+// admittedNodes returns the nodes on which traffic was enabled.
+func admittedNodes(ops []fakeOp) (nodes []string) {
 	for _, op := range ops {
 		if op.What == "enable traffic" {
 			nodes = append(nodes, op.Node)
@@ -122,7 +122,7 @@ func letIn(ops []fakeOp) (nodes []string) {
 	return nodes
 }
 
-func TestThePeriodicJanitorSeesThatClientsAreShutOut(t *testing.T) {
+func TestThePeriodicJanitorEnablesTrafficThatWasDisabled(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.janitor()
 		i.world.mu.Lock()
@@ -133,13 +133,13 @@ func TestThePeriodicJanitorSeesThatClientsAreShutOut(t *testing.T) {
 			report, err := i.cluster.janitor.Run(t.Context(), janitor.Request{Reason: janitor.ReasonPeriodic})
 			require.NoError(t, err)
 			require.NoError(t, report.Problem())
-			assert.Equal(t, []string{"n1"}, letIn(ops()))
+			assert.Equal(t, []string{"n1"}, admittedNodes(ops()))
 		}
 	})
 }
 
-// A copy that is made anew is empty. Whoever still streamed from it would lose what he has.
-func TestNoStateIsSetBeforeTheStreamsFromThereAreClosed(t *testing.T) {
+// A recreated copy is empty, so its consumers would roll back to nothing.
+func TestStreamsFromALostCopyAreClosedBeforeItIsRecreated(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
 		lost := i.world.nodes["n0"].copies
@@ -163,8 +163,7 @@ func TestNoStateIsSetBeforeTheStreamsFromThereAreClosed(t *testing.T) {
 	})
 }
 
-// Nor is it if they cannot be closed.
-func TestNoStateIsSetWhereStreamsCouldNotBeClosed(t *testing.T) {
+func TestALostCopyIsNotRecreatedIfItsStreamsCannotBeClosed(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
 		i.world.nodes["n0"].copies = map[uint16]*fakeCopy{}
@@ -188,8 +187,8 @@ func TestNoStateIsSetWhereStreamsCouldNotBeClosed(t *testing.T) {
 	})
 }
 
-// Whoever looks at the status after a failover is not told what the janitor did not get to see because of it.
-func TestAJanitorRunThatWasBrokenOffHasFoundNothing(t *testing.T) {
+// A failover cancels the janitor. The status must not list the cancelled requests as problems.
+func TestACancelledJanitorRunReportsNoProblems(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.janitor()
 		asked, promoting, looked := make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -210,7 +209,7 @@ func TestAJanitorRunThatWasBrokenOffHasFoundNothing(t *testing.T) {
 		defer others.Wait()
 		others.Go(func() { _, _ = i.cluster.Janitor(context.WithoutCancel(t.Context())) })
 		<-asked
-		others.Go(func() { i.failOver(giveUp("n0")) })
+		others.Go(func() { i.failOver(failoverOf("n0")) })
 		<-promoting
 		status, err := i.cluster.Status(t.Context())
 		require.NoError(t, err)
@@ -220,8 +219,8 @@ func TestAJanitorRunThatWasBrokenOffHasFoundNothing(t *testing.T) {
 	})
 }
 
-// However many ticks and crashes come while the janitor is at work, or while nothing runs at all, they are one reason.
-func TestHistory_27(t *testing.T) {
+// However many ticks and crashes arrive while the janitor is busy, it runs only once more.
+func TestHistory_27_QueuedTicksAndCrashesCauseOnlyOneJanitorRun(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		release := make(chan struct{})
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -232,7 +231,7 @@ func TestHistory_27(t *testing.T) {
 				return ctx.Err()
 			}
 		})
-		reasons := i.starts()
+		reasons := i.janitorReasons()
 		cleaned := make(chan struct{})
 		go func() {
 			defer close(cleaned)

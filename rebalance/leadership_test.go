@@ -20,8 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A manager that was replaced ends by itself, and says why.
-func TestAReplacedManagerEnds(t *testing.T) {
+func TestAReplacedManagerStopsAndSaysWhy(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		select {
 		case <-i.cluster.Done():
@@ -35,7 +34,7 @@ func TestAReplacedManagerEnds(t *testing.T) {
 	})
 }
 
-// Whoever starts managers again when they end must not bring one back that way: each start has a later term.
+// A service manager that restarts it must not make it the leader again, although each start has a later term.
 func TestAReplacedManagerStaysReplaced(t *testing.T) {
 	kept := store.NewMemory()
 	defer kept.Close()
@@ -70,8 +69,7 @@ func TestAReplacedManagerStaysReplaced(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// It may be told before its own start is complete.
-func TestAReplacementIsNotMissed(t *testing.T) {
+func TestAManagerStopsIfItIsReplacedWhileItStarts(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		l := &nodes.Leadership{}
 		l.Lost(&ReplacedError{Node: "n1"})
@@ -82,8 +80,7 @@ func TestAReplacementIsNotMissed(t *testing.T) {
 	})
 }
 
-// What an agent refuses, users read as one sentence that says whose agent it is. It survives the store.
-func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
+func TestRefusalsOfAgentsNameTheNodeAndSurviveTheStore(t *testing.T) {
 	const older = "; if no other manager is running, this store is out of date, so run: shearpin buckets adopt BUCKET --standalone"
 	for want, err := range map[string]error{
 		"another manager leads the cluster: the agent of node n1 follows it" + older:                                       &wire.OldTerm{},
@@ -93,17 +90,21 @@ func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
 		"the agent of node n1 cannot be trusted: tls: failed to verify certificate: x509: certificate signed by unknown authority": &remote.UnreachableError{
 			Node: "n1", Err: &tls.CertificateVerificationError{Err: x509.UnknownAuthorityError{}},
 		},
-		"the agent of node n1 does not answer":                                                            &remote.UnreachableError{Node: "n1"},
-		"the agent of node n1 has the wrong address: the agent at that address belongs to n2":             &wire.WrongNode{Wanted: "n1", Is: "n2"},
-		`the agent of node n1 is too old for "expel": upgrade it`:                                         &wire.UnknownRequest{Request: "expel"},
-		`the agent of node n1 could not begin "takeover" in time`:                                         &wire.TooLate{Request: "takeover"},
-		"the agent of node n1 has ended this manager's session":                                           &wire.NoSession{},
-		"the agent of node n1 is no longer used":                                                          remote.ErrNoAgent,
-		"the agent of node n1 has lost contact: the state of the node's incoming replications is unknown": &remote.UnreachableError{Node: "n1", Err: &remote.LostEventsError{Node: "n1"}},
+		"the agent of node n1 does not answer":                                                &remote.UnreachableError{Node: "n1"},
+		"the agent of node n1 has the wrong address: the agent at that address belongs to n2": &wire.WrongNode{Wanted: "n1", Is: "n2"},
+		`the agent of node n1 is too old for "expel": upgrade it`:                             &wire.UnknownRequest{Request: "expel"},
+		`the agent of node n1 could not begin "takeover" in time`:                             &wire.TooLate{Request: "takeover"},
+		"the agent of node n1 has ended this manager's session":                               &wire.NoSession{},
+		"the agent of node n1 is no longer used":                                              remote.ErrNoAgent,
+		"the agent of node n1 has lost contact: the state of the node's incoming replications is unknown": &remote.UnreachableError{
+			Node: "n1", Err: &remote.LostEventsError{Node: "n1"},
+		},
 		"the agent of node n1 cannot be trusted: the certificate is for shearpin:agent:n2, not for shearpin:agent:n1": &remote.UnreachableError{
 			Node: "n1", Err: &transport.IdentityError{Wanted: transport.Agent("n1"), Is: []transport.Identity{transport.Agent("n2")}},
 		},
-		"node n1 belongs to another cluster (uuid abc): remove it there, or if this manager has lost its store: shearpin buckets adopt BUCKET": &wire.WrongCluster{Node: "n1", Cluster: "abc"},
+		"node n1 belongs to another cluster (uuid abc): remove it there, or if this manager has lost its store: shearpin buckets adopt BUCKET": &wire.WrongCluster{
+			Node: "n1", Cluster: "abc",
+		},
 		"node n1 belongs to another cluster (uuid abc), which has replaced this one: if this machine was declared lost, turn it off and erase its disks": &wire.WrongCluster{
 			Node: "n1", Cluster: "abc", Left: true,
 		},
@@ -121,7 +122,7 @@ func TestRefusalsOfAgentsAreUnderstood(t *testing.T) {
 	assert.Equal(t, other, nodes.PublicAgentError("n1", other))
 }
 
-// An agent that a node has lost is remembered until it has been told, wherever the change came from.
+// A node's former agent is remembered until it has been released, however the node's agent was changed.
 func TestFormerAgentsAreRemembered(t *testing.T) {
 	node := func(agent string) Node { return Node{Name: "n1", Addr: "127.0.0.1:1", Agent: agent} }
 	doc := &catalog.ClusterDocument{Members: []Member{{Node: node("")}}}

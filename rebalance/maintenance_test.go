@@ -14,22 +14,22 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-func (i *interrupted) maintain(length time.Duration) Maintenance {
+func (i *interrupted) startMaintenance(length time.Duration) Maintenance {
 	i.t.Helper()
 	m, err := i.cluster.StartMaintenance(WithOrigin(i.t.Context(), Origin{Who: "ann", Reason: "new disks"}), length, "")
 	require.NoError(i.t, err)
 	return m
 }
 
-func TestDuringAMaintenanceNothingHappensByItself(t *testing.T) {
+func TestAMaintenanceWindowSuspendsRepairsAndCompaction(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
 		i.world.nodes["n1"].files = map[uint16]kv.FileSize{3: {File: 10 << 20, Data: 5 << 20}}
 		i.world.mu.Unlock()
-		m := i.maintain(2 * time.Hour)
+		m := i.startMaintenance(2 * time.Hour)
 		assert.Equal(t, 2*time.Hour, m.Until.Sub(m.Since))
-		reasons, done := i.starts(), i.journal()
+		reasons, done := i.janitorReasons(), i.journal()
 		chains := i.chains()
 		i.damage(chains[0].Active(), 0, mcbp.VBucketDead)
 		i.world.restart("n2")
@@ -56,18 +56,18 @@ func TestDuringAMaintenanceNothingHappensByItself(t *testing.T) {
 	})
 }
 
-func TestAMaintenanceEndsOnRequest(t *testing.T) {
+func TestAMaintenanceWindowCanBeShortenedOrEnded(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, i.cluster.EndMaintenance(t.Context()), "there is none")
-		first := i.maintain(time.Hour)
+		first := i.startMaintenance(time.Hour)
 		actortest.Elapse(time.Minute)
-		second := i.maintain(10 * time.Second)
+		second := i.startMaintenance(10 * time.Second)
 		assert.Equal(t, first.Since, second.Since)
-		reasons := i.starts()
+		reasons := i.janitorReasons()
 		actortest.Elapse(11 * time.Second)
 		assert.Equal(t, []string{"maintenance ended"}, reasons(), "it was made shorter")
 
-		i.maintain(time.Hour)
+		i.startMaintenance(time.Hour)
 		require.NoError(t, i.cluster.EndMaintenance(t.Context()))
 		assert.Equal(t, []string{"maintenance ended"}, reasons())
 		for _, length := range []time.Duration{0, -time.Second, maxMaintenance + 1} {
@@ -77,14 +77,14 @@ func TestAMaintenanceEndsOnRequest(t *testing.T) {
 	})
 }
 
-// Replication lives in the manager, so one that starts resumes it, and does nothing else.
-func TestAMaintenanceOutlivesItsManager(t *testing.T) {
+// Without agents, replication runs in the manager. So the next manager resumes replication, but does nothing else.
+func TestAMaintenanceWindowOutlivesItsManager(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.maintain(time.Hour)
+		m := i.startMaintenance(time.Hour)
 		chains := i.chains()
 		i.damage(chains[0].Active(), 0, mcbp.VBucketDead)
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		done := i.journal()
 		actortest.Elapse(time.Minute)
 		assert.Equal(t, &m, i.cluster.Maintenance())
@@ -107,11 +107,11 @@ func TestAMaintenanceOutlivesItsManager(t *testing.T) {
 }
 
 // Clients that still know a node as the active must not go on writing there for hours.
-func TestANodeThatReturnsDuringAMaintenanceServesNothingOutdated(t *testing.T) {
+func TestAFailedOverNodeIsDemotedEvenInAMaintenanceWindow(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.maintain(time.Hour)
-		i.world.giveUp("n0")
-		require.NoError(t, i.failOver(giveUp("n0")).Err)
+		i.startMaintenance(time.Hour)
+		i.world.takeDownForFailover("n0")
+		require.NoError(t, i.failOver(failoverOf("n0")).Err)
 		actives := func() (vbs []uint16) {
 			i.world.mu.Lock()
 			defer i.world.mu.Unlock()
@@ -123,7 +123,7 @@ func TestANodeThatReturnsDuringAMaintenanceServesNothingOutdated(t *testing.T) {
 			return vbs
 		}
 		actortest.Elapse(time.Minute)
-		reasons := i.starts()
+		reasons := i.janitorReasons()
 		i.world.setDown("n0", false)
 		actortest.Elapse(time.Minute)
 		require.Empty(t, reasons())
@@ -135,10 +135,10 @@ func TestANodeThatReturnsDuringAMaintenanceServesNothingOutdated(t *testing.T) {
 	})
 }
 
-// What an operator commands includes the repairs that it needs.
-func TestCommandsWorkDuringAMaintenance(t *testing.T) {
+// An operator's command also makes the repairs that it needs.
+func TestCommandsWorkInAMaintenanceWindow(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.maintain(100 * time.Hour)
+		i.startMaintenance(100 * time.Hour)
 		chains := i.chains()
 		i.damage(chains[0].Active(), 0, mcbp.VBucketDead)
 		report, err := i.start().Wait(t.Context())
@@ -152,13 +152,13 @@ func TestCommandsWorkDuringAMaintenance(t *testing.T) {
 	})
 }
 
-func TestARetryWaitsForTheEndOfAMaintenance(t *testing.T) {
+func TestARetryWaitsForTheEndOfAMaintenanceWindow(t *testing.T) {
 	long.Only(t)
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, i *interrupted) {
-		i.failing()
+		i.failTakeovers()
 		i.failed()
 		i.world.setGate(nil)
-		i.maintain(time.Hour)
+		i.startMaintenance(time.Hour)
 		actortest.Elapse(59 * time.Minute)
 		assert.Equal(t, RetryPending, i.pending().State)
 		actortest.Elapse(2 * time.Minute)

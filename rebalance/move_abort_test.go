@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// aborting runs a rebalance of which the move of some vbucket is aborted when an operation comes to the gate.
+// aborting is a rebalance in which one move is aborted when a chosen operation reaches the gate.
 type aborting struct {
 	*interrupted
 	run *Run
@@ -24,7 +24,7 @@ type aborting struct {
 	answer chan error
 }
 
-// abortAt aborts the first move that is seen at an operation for which at says so.
+// abortAt starts a rebalance, and aborts the move of the first operation for which at returns true.
 func (i *interrupted) abortAt(at func(op fakeOp) bool, then func(ctx context.Context, op fakeOp) error) *aborting {
 	a := &aborting{interrupted: i, run: (*Run)(i.cluster.control.NewRun()), answer: make(chan error, 1)}
 	chosen := false
@@ -54,8 +54,8 @@ func (a *aborting) wait() *Report {
 	return report
 }
 
-// requireAsItWas checks that a vbucket has its old chain, its states, topology and streams, and nobody's hand on them.
-func (i *interrupted) requireAsItWas(vb uint16, chain []string) {
+// requireUnmoved checks that a vbucket has its old chain, states, topology and streams.
+func (i *interrupted) requireUnmoved(vb uint16, chain []string) {
 	i.t.Helper()
 	require.Equal(i.t, chain, []string(i.chains()[vb]))
 	i.world.mu.Lock()
@@ -95,7 +95,7 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 				report := a.wait()
 				require.NoError(t, <-a.answer)
 				chain := []string(before[a.vb])
-				i.requireAsItWas(a.vb, chain)
+				i.requireUnmoved(a.vb, chain)
 				assert.Equal(t, Partial, report.Outcome)
 				assert.Equal(t, []uint16{a.vb}, report.Buckets[0].Aborted)
 				assert.Equal(t, report.MovesPlanned-1, report.Moves, "the others went on")
@@ -114,7 +114,7 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 					assert.Equal(t, slices.Contains(chain, node), has, "the janitor clears %s up", node)
 				}
 				i.world.mu.Unlock()
-				i.repaired()
+				i.requireRecovery()
 			})
 		})
 	}
@@ -130,14 +130,14 @@ func TestANodeThatStillHoldsAnAbortedVBucketStays(t *testing.T) {
 		require.NoError(t, <-a.answer)
 		assert.Equal(t, Partial, report.Outcome)
 		assert.Contains(t, i.doc().Servers, "n0")
-		i.requireAsItWas(a.vb, before[a.vb])
+		i.requireUnmoved(a.vb, before[a.vb])
 		janitor, err := i.cluster.Janitor(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, janitor.Problem())
 		i.world.mu.Lock()
 		assert.Len(t, i.world.nodes["n0"].copies, 1, "all else has left it")
 		i.world.mu.Unlock()
-		i.repaired()
+		i.requireRecovery()
 		assert.NotContains(t, i.doc().Servers, "n0")
 	})
 }
@@ -161,9 +161,9 @@ func TestAnAbortIsRefusedOnceTheSwitchHasBegun(t *testing.T) {
 	})
 }
 
-func TestAnAbortOfWhatDoesNotMoveIsRefused(t *testing.T) {
+func TestAnAbortOfAVBucketThatIsNotMovingIsRefused(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.slow()
+		i.slowDown()
 		run := i.start()
 		require.ErrorIs(t, run.AbortMove(t.Context(), "orders", 0), ErrNotMoving, "its bucket is being prepared")
 		actortest.Elapse(1500 * time.Millisecond)
@@ -183,11 +183,10 @@ func TestAnAbortOfWhatDoesNotMoveIsRefused(t *testing.T) {
 	})
 }
 
-// A move that has not begun never does.
-func TestAMoveIsAbortedBeforeItsTurn(t *testing.T) {
+func TestAMoveThatIsAbortedEarlyNeverBegins(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		plan := i.plan().Buckets[0]
-		i.slow()
+		i.slowDown()
 		run := i.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
@@ -200,16 +199,15 @@ func TestAMoveIsAbortedBeforeItsTurn(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, Partial, report.Outcome)
 		assert.Equal(t, []uint16{vb}, report.Buckets[0].Aborted)
-		i.requireAsItWas(vb, before[vb])
-		i.repaired()
+		i.requireUnmoved(vb, before[vb])
+		i.requireRecovery()
 	})
 }
 
-// All moves aborted: nothing has moved, and nothing is pending.
-func TestAllMovesAreAborted(t *testing.T) {
+func TestAbortingAllMovesLeavesTheMapUnchanged(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		plan := i.plan().Buckets[0]
-		i.slow()
+		i.slowDown()
 		run := i.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
@@ -222,11 +220,11 @@ func TestAllMovesAreAborted(t *testing.T) {
 		assert.Equal(t, Partial, report.Outcome)
 		assert.Zero(t, report.Moves)
 		assert.Equal(t, before, i.chains())
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-// If the way back fails, the rebalance does: the vbucket may be left as no other move leaves it.
+// If undoing the move fails, so does the rebalance: the vbucket may be in a state that only the janitor can repair.
 func TestAnAbortThatFailsEndsTheRebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		a := i.abortAt(func(op fakeOp) bool { return op.What == "estimate" }, func(ctx context.Context, op fakeOp) error {
@@ -239,11 +237,11 @@ func TestAnAbortThatFailsEndsTheRebalance(t *testing.T) {
 		require.ErrorIs(t, <-a.answer, ErrNotRunning)
 		assert.Equal(t, Failed, report.Outcome)
 		assert.Contains(t, report.Cause[len(report.Cause)-1], errInjected.Error())
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-// Wherever it comes, an abort is answered, and what it says is true.
+// An abort is always answered, and the answer matches what happens to the move.
 func TestAMoveThatIsAbortedAtAnyPoint(t *testing.T) {
 	aborted, refused := 0, 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
@@ -269,12 +267,12 @@ func TestAMoveThatIsAbortedAtAnyPoint(t *testing.T) {
 		if err == nil {
 			aborted++
 			require.Equal(t, Partial, report.Outcome)
-			i.requireAsItWas(a.vb, before[a.vb])
+			i.requireUnmoved(a.vb, before[a.vb])
 		} else {
 			refused++
 			require.Equal(t, Complete, report.Outcome, "an abort that is refused disturbs nothing: %v", err)
 		}
-		i.repaired()
+		i.requireRecovery()
 	})
 	assertOften(t, aborted)
 	assertOften(t, refused)

@@ -19,12 +19,12 @@ import (
 // a node refuses, so that the move fails; and the manager dies while the node does not answer, and another one takes
 // over.
 
-// interruption breaks a move from [A B] to wanted off at an operation, the nth of its kind.
+// interruption breaks off a move from [A B] to wanted, at the nth operation of one kind.
 type interruption struct {
 	wanted     vbmap.Chain
 	what, node string
 	nth        int
-	// left is what the copies are then, mapped the chain in the map.
+	// left are the states of the copies afterwards, and mapped is the chain in the map.
 	left   map[string]mcbp.VBucketState
 	mapped vbmap.Chain
 	// harmless says that the move does not fail.
@@ -33,8 +33,8 @@ type interruption struct {
 	then func(w *moveWorld)
 	// want is the chain that the janitor makes of it.
 	want vbmap.Chain
-	// look is called in the end.
-	look func(w *moveWorld)
+	// verify makes further checks after the repair.
+	verify func(w *moveWorld)
 }
 
 const (
@@ -102,8 +102,8 @@ func (i interruption) check(w *moveWorld) {
 	doc, err := w.cluster.buckets.Get(w.t.Context(), "orders")
 	require.NoError(w.t, err)
 	assert.Nil(w.t, doc.Target, "the fast-forward map is done with")
-	if i.look != nil {
-		i.look(w)
+	if i.verify != nil {
+		i.verify(w)
 	}
 	assert.Zero(w.t, w.janitor().Fixes(), "once is enough")
 }
@@ -140,7 +140,7 @@ func TestInterruption_nobody_left_active(t *testing.T) {
 		wanted: futureChain, what: "takeover with nobody active", node: nodeN, nth: 1,
 		left:   map[string]mcbp.VBucketState{nodeA: isDead, nodeB: isReplica, nodeN: isPending},
 		mapped: oldChain, want: oldChain,
-		look: func(w *moveWorld) {
+		verify: func(w *moveWorld) {
 			log := w.world.nodes[nodeA].copies[0].log
 			assert.Equal(w.t, uint64(100), log[0].Seqno, "its newest branch begins where the other ended")
 		},
@@ -209,9 +209,8 @@ func TestInterruption_half_applied(t *testing.T) {
 	})
 }
 
-// What has moved stays moved: a new rebalance goes on from there, and the fast-forward map of the one before has no
-// say.
-func TestAMoveThatIsRepeatedGoesOnFromWhatIsThere(t *testing.T) {
+// A completed takeover is not repeated, and the fast-forward map of the failed rebalance is ignored.
+func TestARepeatedMoveStartsFromTheCurrentChain(t *testing.T) {
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.refuseAt("close", nodeB, 1)
 		require.Error(t, w.move(futureChain))

@@ -25,11 +25,11 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// How the chains of a move can differ. Each test moves one vbucket with the processes that ship and
-// says everything that was asked of the nodes: stages one after another, in a stage the nodes in any order.
+// How the chains of a move can differ. Each test moves one vbucket with the production code, and
+// lists every request to the nodes. Stages come in order; within a stage, the order is free.
 
-// movesBy moves the vbucket and compares.
-func movesBy(t *testing.T, old, wanted vbmap.Chain, stages ...[]string) {
+// requireMoveStages moves the vbucket, and compares the operations with the expected stages.
+func requireMoveStages(t *testing.T, old, wanted vbmap.Chain, stages ...[]string) {
 	t.Helper()
 	inMoveWorld(t, old, func(t *testing.T, w *moveWorld) {
 		done := w.journal()
@@ -54,11 +54,11 @@ func movesBy(t *testing.T, old, wanted vbmap.Chain, stages ...[]string) {
 func asked(what ...string) []string { return what }
 
 func TestShape_unchanged(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeA, nodeB})
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeA, nodeB})
 }
 
 func TestShape_replica_replaced(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeA, nodeC},
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeA, nodeC},
 		asked("state replica n2"), asked("open n2"), asked("estimate n0"), asked("seqno n0"), asked("persistence n2"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n2"),
 		asked("state active n0"), asked("close n1"), asked("delete n1"))
@@ -66,7 +66,7 @@ func TestShape_replica_replaced(t *testing.T) {
 
 // The replica's stream is live already.
 func TestShape_replica_takes_over(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeA},
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeA},
 		asked("state replica n1"), asked("estimate n0"), asked("seqno n0"), asked("persistence n1"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1"),
 		asked("takeover n1"), asked("takeover with the consumer pending n1"),
@@ -75,7 +75,7 @@ func TestShape_replica_takes_over(t *testing.T) {
 }
 
 func TestShape_active_becomes_replica(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeC, nodeA},
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeC, nodeA},
 		asked("state replica n2"), asked("open n2"), asked("estimate n0"), asked("seqno n0"), asked("persistence n2"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n2"),
 		asked("takeover n2"), asked("takeover with the consumer pending n2"),
@@ -85,7 +85,7 @@ func TestShape_active_becomes_replica(t *testing.T) {
 
 // The stream of the new replica from the old active is closed before it has another.
 func TestShape_replica_takes_over_and_is_replaced(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeC},
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeB, nodeC},
 		asked("state replica n1", "state replica n2"), asked("open n2"), asked("estimate n0", "estimate n0"),
 		asked("seqno n0"), asked("persistence n1", "persistence n2"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1", "persistence n2"),
@@ -96,33 +96,32 @@ func TestShape_replica_takes_over_and_is_replaced(t *testing.T) {
 
 // All streams are live; what changes is what durable writes must satisfy, and the map.
 func TestShape_replicas_in_another_order(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB, nodeC}, vbmap.Chain{nodeA, nodeC, nodeB},
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB, nodeC}, vbmap.Chain{nodeA, nodeC, nodeB},
 		asked("state replica n1", "state replica n2"), asked("estimate n0", "estimate n0"),
 		asked("seqno n0"), asked("persistence n1", "persistence n2"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1", "persistence n2"), asked("state active n0"))
 }
 
 func TestShape_replica_joins(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, ""}, vbmap.Chain{nodeA, nodeB},
+	requireMoveStages(t, vbmap.Chain{nodeA, ""}, vbmap.Chain{nodeA, nodeB},
 		asked("state replica n1"), asked("open n1"), asked("estimate n0"), asked("seqno n0"), asked("persistence n1"),
 		asked("state active n0"), asked("seqno n0"), asked("persistence n1"), asked("state active n0"))
 }
 
 // No backfill, no wait for seqnos.
 func TestShape_from_nothing(t *testing.T) {
-	movesBy(t, vbmap.Chain{"", ""}, vbmap.Chain{nodeN, nodeA},
+	requireMoveStages(t, vbmap.Chain{"", ""}, vbmap.Chain{nodeN, nodeA},
 		asked("state active n3"), asked("state replica n0"), asked("open n0"))
 }
 
 // There is nothing to build: the topology changes, and the replica goes.
 func TestShape_replica_leaves(t *testing.T) {
-	movesBy(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeA, ""},
+	requireMoveStages(t, vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeA, ""},
 		asked("state active n0"), asked("state active n0"), asked("close n1"), asked("delete n1"))
 }
 
-// The new active has its topology before anybody can read its name in the map, and the old
-// active satisfies both chains before the takeover.
-func TestTheTopologyOfTheNewChainComesWithTheActivation(t *testing.T) {
+// The old active also satisfies both chains before the takeover.
+func TestTheNewActiveGetsItsTopologyBeforeTheMapChanges(t *testing.T) {
 	old, wanted := vbmap.Chain{nodeA, nodeB}, vbmap.Chain{nodeN, nodeA}
 	inMoveWorld(t, old, func(t *testing.T, w *moveWorld) {
 		var looked atomic.Int32
@@ -151,7 +150,7 @@ func TestTheTopologyOfTheNewChainComesWithTheActivation(t *testing.T) {
 	})
 }
 
-func TestACopyThatIsWrongIsFoundBeforeTheSwitch(t *testing.T) {
+func TestVerificationFindsACorruptCopyBeforeTheTakeover(t *testing.T) {
 	for _, verification := range []Verification{VerifyNothing, VerifySeqnos, VerifyData} {
 		t.Run(string(verification), func(t *testing.T) {
 			inFakeCluster(t, func(t *testing.T, i *interrupted) {
@@ -189,7 +188,7 @@ func TestACopyThatIsWrongIsFoundBeforeTheSwitch(t *testing.T) {
 	}
 }
 
-// A rebalance that verifies does all that one does which does not, and asks for nothing that it need not.
+// Only VerifyData requests digests.
 func TestARebalanceThatVerifiesCompletes(t *testing.T) {
 	for verification, asked := range map[Verification]bool{VerifyNothing: false, VerifySeqnos: false, VerifyData: true} {
 		t.Run(string(verification), func(t *testing.T) {
@@ -214,20 +213,19 @@ func TestARebalanceThatVerifiesCompletes(t *testing.T) {
 	}
 }
 
-func TestAVerificationMustBeKnown(t *testing.T) {
+func TestAnUnknownKindOfVerificationIsRefused(t *testing.T) {
 	_, err := settings.Check(Config{Nodes: []Node{fakeNodeNamed(0)}, Verify: "everything"})
 	require.EqualError(t, err, `rebalance: Config.Verify is "everything", must be empty, "seqnos" or "data"`)
 }
 
-// elsewhere is another view of the store, as another manager or a tool has it.
-func (i *interrupted) elsewhere() *store.Buckets {
+// secondView opens the store again, as another manager or a tool would.
+func (i *interrupted) secondView() *store.Buckets {
 	buckets, err := store.NewBuckets(i.t.Context(), i.store)
 	require.NoError(i.t, err)
 	return buckets
 }
 
-// What a rebalance writes into the map are its own chains, one by one. Somebody else's
-// change of another chain, made in the middle of it, is still there afterwards.
+// A rebalance writes only its own chains into the map, one by one. A concurrent change of another chain survives.
 func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		moves := i.plan().Buckets[0].Moves
@@ -239,7 +237,7 @@ func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 		require.GreaterOrEqual(t, vb, 0, "all of them move")
 		changed := vbmap.Chain{before[vb][0], vbmap.Undefined}
 		commits := 0
-		other := i.elsewhere()
+		other := i.secondView()
 		i.once(func(op fakeOp) bool { return op.What == "takeover" }, func(ctx context.Context, _ fakeOp) error {
 			commits++
 			return other.UpdateChain(ctx, "orders", vb, before[vb], changed)
@@ -260,7 +258,7 @@ func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 func TestAChangeOfAMovingChainFailsItsMove(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		before := i.chains()
-		other := i.elsewhere()
+		other := i.secondView()
 		var vb uint16
 		i.once(func(op fakeOp) bool { return op.What == "takeover" }, func(ctx context.Context, op fakeOp) error {
 			vb = op.VB
@@ -278,16 +276,15 @@ func TestAChangeOfAMovingChainFailsItsMove(t *testing.T) {
 		var move *MoveError
 		require.ErrorAs(t, report.Err, &move)
 		assert.Equal(t, StepCommit, move.Step)
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-// Two managers with two views of one store commit chains of one bucket at the same time: none is lost.
-func TestCommitsOfTwoManagersMeet(t *testing.T) {
+func TestConcurrentCommitsOfTwoManagersAreAllKept(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		before := i.chains()
 		results := make(chan error, len(before))
-		views := []*store.Buckets{i.elsewhere(), i.elsewhere()}
+		views := []*store.Buckets{i.secondView(), i.secondView()}
 		for vb, chain := range before {
 			go func() {
 				results <- views[vb%2].UpdateChains(t.Context(), "orders", 0, store.ChainChange{
@@ -333,7 +330,7 @@ func (w *moveWorld) at(nth int, do func(ctx context.Context) error) {
 }
 
 // The stream, or its whole connection, dies while its data is waited for: the move fails at once, with the cause.
-func TestHistory_13(t *testing.T) {
+func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 	long.Only(t)
 	ops := operations(t, futureChain)
 	up, switched := slices.Index(ops, "estimate n0"), slices.Index(ops, "takeover n3")
@@ -393,7 +390,7 @@ func TestHistory_13(t *testing.T) {
 }
 
 // "Nothing left to send" before anything was counted is not the end of a backfill.
-func TestHistory_14(t *testing.T) {
+func TestHistory_14_ABackfillIsNotCompleteBeforeItsItemsAreCounted(t *testing.T) {
 	long.Only(t)
 	t.Run("the move does not go on before the data is counted", func(t *testing.T) {
 		inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
@@ -423,7 +420,7 @@ func TestHistory_14(t *testing.T) {
 }
 
 // A backfill keeps its slot until its data is on disk, so that a slow disk is not flooded.
-func TestHistory_15(t *testing.T) {
+func TestHistory_15_ABackfillKeepsItsSlotUntilItIsPersisted(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 64)
@@ -463,9 +460,8 @@ func TestHistory_15(t *testing.T) {
 	})
 }
 
-// Never has a copy two streams, and nobody opens one again that a move has just closed: not the questions that others ask
-// meanwhile, nor a run of the janitor. The new active was a replica, the old one becomes one.
-func TestHistory_17(t *testing.T) {
+// A copy never has two streams, and neither concurrent queries nor a run of the janitor reopen a stream that a move has just closed.
+func TestHistory_17_NobodyReopensAStreamThatAMoveHasClosed(t *testing.T) {
 	long.Only(t)
 	for name, wanted := range map[string]vbmap.Chain{
 		"the replica takes over": {nodeB, nodeA},
@@ -479,7 +475,7 @@ func TestHistory_17(t *testing.T) {
 				inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 					env := w.cluster
 					w.at(nth, func(ctx context.Context) error {
-						_, err := env.nodes.Workers.Query(ctx, "orders", everybody())
+						_, err := env.nodes.Workers.Query(ctx, "orders", allNodes())
 						return err
 					})
 					require.NoError(t, w.move(wanted))
@@ -513,7 +509,7 @@ func TestHistory_17(t *testing.T) {
 
 // A takeover that is abandoned at any of its messages, in any way, does not leave its vbucket without an active: the old
 // one serves again, or the new one does, and never both.
-func TestHistory_18(t *testing.T) {
+func TestHistory_18_AnAbandonedTakeoverLeavesExactlyOneActive(t *testing.T) {
 	long.Only(t)
 	ways := map[string]func(ctx context.Context, w *moveWorld) error{
 		"refused": func(context.Context, *moveWorld) error { return errInjected },
@@ -553,9 +549,8 @@ func TestHistory_18(t *testing.T) {
 	}
 }
 
-// A copy that is to take over is a replica until it does: whoever asks it is told at once that it is not the active. Pending,
-// it would let its clients wait.
-func TestHistory_19(t *testing.T) {
+// The copy stays a replica until its takeover, so clients get NOT_MY_VBUCKET at once. A pending copy would make them wait.
+func TestHistory_19_ACopyIsNotPendingBeforeItsTakeover(t *testing.T) {
 	long.Only(t)
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		var taking atomic.Bool // the gate is passed by several at a time

@@ -26,8 +26,8 @@ const (
 	signals     = 10
 )
 
-// watched is a step that does not come to its end.
-type watched struct {
+// stalledStep is a step of a move that never ends.
+type stalledStep struct {
 	// hang is the operation at which it does not, if it is one that hangs.
 	hang, node string
 	nth        int
@@ -38,7 +38,7 @@ type watched struct {
 	want         string
 }
 
-func (s watched) run(t *testing.T) {
+func (s stalledStep) run(t *testing.T) {
 	t.Helper()
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		began := time.Now()
@@ -59,7 +59,7 @@ func (s watched) run(t *testing.T) {
 		assert.GreaterOrEqual(t, time.Since(began), expected)
 		assert.LessOrEqual(t, time.Since(began), expected+s.slack)
 		w.world.setGate(nil)
-		w.world.tell(nil, nil)
+		w.world.overrideStats(nil, nil)
 		require.NoError(t, w.janitor().Problem())
 		w.requireChain(oldChain)
 	})
@@ -67,7 +67,7 @@ func (s watched) run(t *testing.T) {
 
 const watchdogLimit = 2 * time.Minute
 
-// How often a move looks for progress.
+// How often a move polls for progress.
 const (
 	probePause = 5 * time.Second
 	lastPoll   = 100 * time.Millisecond
@@ -75,7 +75,7 @@ const (
 
 func TestWatchdog_backfill(t *testing.T) {
 	long.Only(t)
-	stands := watched{
+	stands := stalledStep{
 		limit: watchdogLimit, slack: probePause + lastPoll,
 		want: `step backfill of vb 0 made no progress for 2m0s: waited for n3: backfill from n0 (status "backfilling", 5000 items left)`,
 	}
@@ -121,7 +121,7 @@ func TestWatchdog_backfill(t *testing.T) {
 		}
 		s.run(t)
 	})
-	t.Run("it is not counted for ever", func(t *testing.T) {
+	t.Run("counting the items never ends", func(t *testing.T) {
 		s := stands
 		s.signal = func(w *moveWorld, _ func() uint64) {
 			w.world.estimate = func(uint16) kv.Estimate { return kv.Estimate{Status: "calculating-item-count"} }
@@ -136,7 +136,7 @@ func TestWatchdog_backfill(t *testing.T) {
 func TestWatchdog_persistence(t *testing.T) {
 	long.Only(t)
 	for nth, step := range []Step{StepPersist, StepBarrier} {
-		stands := watched{
+		stands := stalledStep{
 			hang: "persistence", node: nodeN, nth: nth + 1, limit: watchdogLimit, slack: probePause,
 			want: "step " + string(step) + " of vb 0 made no progress for 2m0s: waited for n3: persistence of seqno 100",
 		}
@@ -167,7 +167,7 @@ func TestWatchdog_persistence(t *testing.T) {
 			s.run(t)
 		})
 	}
-	t.Run("a node that only asks to be asked again makes none", func(t *testing.T) {
+	t.Run("temporary failures are no progress", func(t *testing.T) {
 		inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 			began := time.Now()
 			w.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -186,11 +186,10 @@ func TestWatchdog_persistence(t *testing.T) {
 	})
 }
 
-// The replication has its own, sharper limit on the frames of the takeover; this is the move's, for an answer that is
-// lost.
+// The replication has a shorter timeout for the frames of the takeover. This one is the move's, for an answer that is lost.
 func TestWatchdog_takeover(t *testing.T) {
 	long.Only(t)
-	stands := watched{
+	stands := stalledStep{
 		hang: "takeover", node: nodeN, nth: 1, limit: watchdogLimit, slack: probePause,
 		want: "step takeover of vb 0 made no progress for 2m0s: waited for n3: takeover from n0",
 	}
@@ -210,29 +209,29 @@ func TestWatchdog_takeover(t *testing.T) {
 }
 
 func TestWatchdog_state_change(t *testing.T) {
-	t.Run("of a copy that is built", watched{
+	t.Run("of a copy that is built", stalledStep{
 		hang: "state replica", node: nodeN, nth: 1, limit: watchdogLimit,
 		want: "step replica of vb 0 made no progress for 2m0s: waited for n3: state replica",
 	}.run)
-	t.Run("of a topology", watched{
+	t.Run("of a topology", stalledStep{
 		hang: "state active", node: nodeA, nth: 1, limit: watchdogLimit,
 		want: "step topology of vb 0 made no progress for 2m0s: waited for n0: state active with topology [n0 n1] [n3 n0]",
 	}.run)
-	t.Run("of a stream", watched{
+	t.Run("of a stream", stalledStep{
 		hang: "open", node: nodeN, nth: 1, limit: 11 * time.Minute,
 		want: "step stream of vb 0 made no progress for 11m0s: waited for n3: stream from n0",
 	}.run)
 }
 
-// A question that is not answered ends the move sooner, and says as much.
-func TestAQuestionThatIsNotAnsweredIsNamed(t *testing.T) {
-	watched{
+// Its timeout is shorter than the watchdog's.
+func TestAnUnansweredQueryFailsTheMoveAndIsNamed(t *testing.T) {
+	stalledStep{
 		hang: "seqno", node: nodeA, nth: 1, limit: 10 * time.Second,
 		want: "step persist of vb 0 was not answered: waited for n0: its seqno: context deadline exceeded",
 	}.run(t)
 }
 
-// A copy that cannot be deleted fails nothing: it is left over, and told.
+// A copy that cannot be deleted does not fail the move. It is reported as a leftover.
 func TestWatchdog_deletion(t *testing.T) {
 	inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
 		w.breakAt("delete", nodeB, 1, func(ctx context.Context) error {
@@ -263,7 +262,7 @@ func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	// run holds back one backfill from n0 to n1 for a while. Meanwhile, it calls each every ten seconds with the number of calls before.
 	run := func(t *testing.T, i *interrupted, each func(nth uint64)) *Report {
 		began, held := time.Now(), withChain(t, i, "n0", "n2")
-		i.world.tell(func(vb uint16) kv.Estimate {
+		i.world.overrideStats(func(vb uint16) kv.Estimate {
 			if vb == held && time.Since(began) < queued {
 				return kv.Estimate{Status: "calculating-item-count"}
 			}
@@ -306,7 +305,7 @@ func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	})
 }
 
-// The question shares its connection with commands that wait for the disk.
+// The request shares its connection with commands that wait for the disk.
 func TestAnEstimateThatIsLateIsRequestedAgain(t *testing.T) {
 	hang := func(ctx context.Context) error {
 		<-ctx.Done()

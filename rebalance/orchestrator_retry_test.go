@@ -22,13 +22,13 @@ func inRetryingCluster(t *testing.T, retry RetryConfig, test func(t *testing.T, 
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		retry.Enabled = true
 		i.retry = retry
-		require.NoError(t, i.reopened())
+		require.NoError(t, i.reopen())
 		test(t, i)
 	})
 }
 
-// failing lets every takeover fail until it is told not to.
-func (i *interrupted) failing() {
+// failTakeovers makes every takeover fail, until the gate is replaced.
+func (i *interrupted) failTakeovers() {
 	i.world.setGate(func(_ context.Context, op fakeOp) error {
 		if op.What == "takeover" {
 			return errInjected
@@ -54,7 +54,7 @@ func (i *interrupted) failed() *Report {
 
 func TestARebalanceThatFailedIsStartedAgain(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 2}, func(t *testing.T, i *interrupted) {
-		i.failing()
+		i.failTakeovers()
 		first := i.failed()
 		assert.Equal(t, &PendingRetry{
 			State: RetryPending, RebalanceID: first.ID, Type: SwapRebalance, AttemptsRemaining: 2,
@@ -82,7 +82,7 @@ func TestARebalanceThatFailedIsStartedAgain(t *testing.T) {
 	})
 }
 
-func TestARetryIsGivenUp(t *testing.T) {
+func TestAPendingRetryIsDroppedIfItIsCancelledOrTheClusterChanges(t *testing.T) {
 	long.Only(t)
 	for name, overtake := range map[string]func(t *testing.T, i *interrupted){
 		"if it is cancelled": func(t *testing.T, i *interrupted) {
@@ -94,7 +94,7 @@ func TestARetryIsGivenUp(t *testing.T) {
 			require.NoError(t, err)
 		},
 		"if nodes are failed over": func(_ *testing.T, i *interrupted) {
-			i.failOver(giveUp("n0"))
+			i.failOver(failoverOf("n0"))
 		},
 		"if a node has another group": func(t *testing.T, i *interrupted) {
 			require.NoError(t, i.cluster.members.Change(t.Context(), func(doc *catalog.ClusterDocument) error {
@@ -105,7 +105,7 @@ func TestARetryIsGivenUp(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, i *interrupted) {
-				i.failing()
+				i.failTakeovers()
 				i.failed()
 				require.NotNil(t, i.pending())
 				i.world.setGate(nil)
@@ -123,8 +123,8 @@ func TestARetryIsGivenUp(t *testing.T) {
 // A graceful failover is tried again too, to its end.
 func TestAGracefulFailoverIsTriedAgain(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, i *interrupted) {
-		i.failing()
-		report, err := i.gracefully("n0").Wait(t.Context())
+		i.failTakeovers()
+		report, err := i.startGracefulFailover("n0").Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Failed, report.Outcome)
 		synctest.Wait()
@@ -140,8 +140,8 @@ func TestAGracefulFailoverIsTriedAgain(t *testing.T) {
 	})
 }
 
-// resuming is a cluster whose next manager goes on with a rebalance.
-func resuming(t *testing.T, vbuckets int, test func(t *testing.T, i *interrupted)) {
+// inResumingCluster runs a test on a cluster whose next manager resumes an interrupted rebalance.
+func inResumingCluster(t *testing.T, vbuckets int, test func(t *testing.T, i *interrupted)) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory(), resumes: true}
 		i.openWith(3, BucketConfig{VBuckets: vbuckets, Replicas: 1})
@@ -151,7 +151,7 @@ func resuming(t *testing.T, vbuckets int, test func(t *testing.T, i *interrupted
 	})
 }
 
-// stuckAt lets the rebalance come to the takeover of a vbucket, and no further.
+// stuckAt makes the takeover of one vbucket hang.
 func (i *interrupted) stuckAt(vb uint16) {
 	i.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.What != "takeover" || op.VB != vb {
@@ -162,15 +162,15 @@ func (i *interrupted) stuckAt(vb uint16) {
 	})
 }
 
-// lost replaces the manager.
-func (i *interrupted) lost() {
+// replaceManager closes the manager, and opens another on its store.
+func (i *interrupted) replaceManager() {
 	i.close()
 	i.world.setGate(nil)
 	i.open(4)
 }
 
-func TestTheNextManagerGoesOnWithARebalance(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+func TestTheNextManagerResumesARebalance(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		i.stuckAt(5)
 		run := i.start()
 		synctest.Wait()
@@ -178,7 +178,7 @@ func TestTheNextManagerGoesOnWithARebalance(t *testing.T) {
 		require.NoError(t, err)
 		target := doc.Target
 		require.NotNil(t, target)
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		reports, err := i.cluster.Reports(t.Context())
 		require.NoError(t, err)
@@ -190,13 +190,13 @@ func TestTheNextManagerGoesOnWithARebalance(t *testing.T) {
 		assert.Less(t, reports[0].MovesPlanned, reports[1].MovesPlanned, "what was moved stays moved")
 		assert.Equal(t, target, i.chains())
 		assert.Nil(t, i.pending())
-		assert.False(t, i.records())
+		assert.False(t, i.hasRunningRecord())
 		i.requireServed()
 	})
 }
 
 // The manager is lost at every step, and so is the one after it, as soon as it has begun.
-func TestARebalanceGoesOnWhereverTheManagerIsLost(t *testing.T) {
+func TestARebalanceIsResumedWhereverTheManagerIsLost(t *testing.T) {
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 		i.resumes = true
 		_, ended := reaches(t, i.start(), i.hangAt(at))
@@ -205,25 +205,25 @@ func TestARebalanceGoesOnWhereverTheManagerIsLost(t *testing.T) {
 		i.hangAt(at / 2)
 		i.open(4)
 		actortest.Elapse(time.Second)
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		reports, err := i.cluster.Reports(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Complete, reports[0].Outcome, reports[0].Cause)
 		require.True(t, i.chains().Balanced(request.Keep...))
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-func TestARebalanceThatWasStoppedDoesNotGoOn(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+func TestAStoppedRebalanceIsNotResumed(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		i.stuckAt(5)
 		run := i.start()
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		require.Error(t, run.Stop(ctx), "the takeover has begun")
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		reports, err := i.cluster.Reports(t.Context())
 		require.NoError(t, err)
@@ -232,9 +232,9 @@ func TestARebalanceThatWasStoppedDoesNotGoOn(t *testing.T) {
 	})
 }
 
-// A rebalance that ends its manager each time must not do so for ever.
-func TestARebalanceWithoutAnyProgressIsGivenUp(t *testing.T) {
-	resuming(t, 3, func(t *testing.T, i *interrupted) {
+// The rebalance may be what crashes the manager each time.
+func TestARebalanceWithoutProgressIsNotResumedForEver(t *testing.T) {
+	inResumingCluster(t, 3, func(t *testing.T, i *interrupted) {
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" {
 				return nil
@@ -251,11 +251,11 @@ func TestARebalanceWithoutAnyProgressIsGivenUp(t *testing.T) {
 		}
 		actortest.Elapse(5 * time.Second)
 		assert.Nil(t, i.cluster.CurrentRun())
-		assert.False(t, i.records())
+		assert.False(t, i.hasRunningRecord())
 	})
 }
 
-func TestAnUnfinishedRebalanceIsGivenUp(t *testing.T) {
+func TestARebalanceIsNotResumedAfterAChangeOrWithoutAgents(t *testing.T) {
 	for name, between := range map[string]func(t *testing.T, i *interrupted){
 		"if the cluster has changed": func(t *testing.T, i *interrupted) {
 			docs, err := store.NewBuckets(t.Context(), i.store)
@@ -266,7 +266,7 @@ func TestAnUnfinishedRebalanceIsGivenUp(t *testing.T) {
 		"if there are nodes without agents": func(_ *testing.T, i *interrupted) { i.resumes = false },
 	} {
 		t.Run(name, func(t *testing.T) {
-			resuming(t, 8, func(t *testing.T, i *interrupted) {
+			inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 				i.stuckAt(5)
 				i.start()
 				synctest.Wait()
@@ -278,22 +278,22 @@ func TestAnUnfinishedRebalanceIsGivenUp(t *testing.T) {
 				reports, err := i.cluster.Reports(t.Context())
 				require.NoError(t, err)
 				assert.Len(t, reports, 1)
-				assert.False(t, i.records())
+				assert.False(t, i.hasRunningRecord())
 			})
 		})
 	}
 }
 
 // A plan is carried out to its end, although its map has changed half-way.
-func TestAPlanGoesOn(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+func TestAPlanIsResumed(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		plan, err := i.cluster.Plan(t.Context(), request)
 		require.NoError(t, err)
 		i.stuckAt(5)
 		_, err = i.cluster.Rebalance(t.Context(), Request{Plan: plan})
 		require.NoError(t, err)
 		synctest.Wait()
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		reports, err := i.cluster.Reports(t.Context())
 		require.NoError(t, err)
@@ -302,8 +302,8 @@ func TestAPlanGoesOn(t *testing.T) {
 	})
 }
 
-func TestAGracefulFailoverGoesOn(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+func TestAGracefulFailoverIsResumed(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		moved := i.chains()
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" || moved[op.VB].Active() != "n0" {
@@ -312,9 +312,9 @@ func TestAGracefulFailoverGoesOn(t *testing.T) {
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		i.gracefully("n0")
+		i.startGracefulFailover("n0")
 		synctest.Wait()
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		reports, err := i.cluster.Reports(t.Context())
 		require.NoError(t, err)
@@ -326,12 +326,12 @@ func TestAGracefulFailoverGoesOn(t *testing.T) {
 }
 
 func TestAPausedRebalanceStaysPaused(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		i.stuckAt(5)
 		run := i.start()
 		synctest.Wait()
 		require.NoError(t, run.Pause(t.Context()))
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		again := i.cluster.Run(run.ID())
 		require.NotNil(t, again)
@@ -345,11 +345,11 @@ func TestAPausedRebalanceStaysPaused(t *testing.T) {
 	})
 }
 
-// Whoever was told that a rebalance runs finds it under the next manager, however soon that comes.
-func TestARebalanceThatHasJustBegunGoesOn(t *testing.T) {
-	resuming(t, 3, func(t *testing.T, i *interrupted) {
+// Once Rebalance has returned, the next manager knows the rebalance, however soon it takes over.
+func TestARebalanceThatHasJustBegunIsResumed(t *testing.T) {
+	inResumingCluster(t, 3, func(t *testing.T, i *interrupted) {
 		run := i.start()
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		report, err := i.cluster.Report(t.Context(), run.ID())
 		require.NoError(t, err)
@@ -358,17 +358,16 @@ func TestARebalanceThatHasJustBegunGoesOn(t *testing.T) {
 	})
 }
 
-// During a maintenance nothing begins by itself.
-func TestARebalanceGoesOnAfterTheMaintenance(t *testing.T) {
+func TestARebalanceIsOnlyResumedAfterTheMaintenanceWindow(t *testing.T) {
 	long.Only(t)
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		_, err := i.cluster.StartMaintenance(t.Context(), time.Hour, "")
 		require.NoError(t, err)
 		i.stuckAt(5)
 		i.start()
 		synctest.Wait()
 		for range 2 {
-			i.lost()
+			i.replaceManager()
 			actortest.Elapse(10 * time.Minute)
 			require.Nil(t, i.cluster.CurrentRun())
 			require.Equal(t, RetryPending, i.pending().State)
@@ -381,11 +380,11 @@ func TestARebalanceGoesOnAfterTheMaintenance(t *testing.T) {
 	})
 }
 
-// Nodes that a rebalance empties for good leave the cluster before anybody hears that it is complete, whoever completes it.
+// The nodes in Request.Remove leave the cluster before the rebalance is reported as complete, whichever manager completes it.
 func TestEmptiedNodesLeaveTheCluster(t *testing.T) {
 	for name, lost := range map[string]bool{"at the end": false, "under the next manager": true} {
 		t.Run(name, func(t *testing.T) {
-			resuming(t, 8, func(t *testing.T, i *interrupted) {
+			inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 				require.Error(t, planner.CheckRequest(Request{Keep: []string{"n1"}, Remove: []string{"n1"}}))
 				leaving := request
 				leaving.Remove = []string{"n0"}
@@ -396,7 +395,7 @@ func TestEmptiedNodesLeaveTheCluster(t *testing.T) {
 				require.NoError(t, err)
 				synctest.Wait()
 				if lost {
-					i.lost()
+					i.replaceManager()
 					actortest.Elapse(time.Minute)
 					run = i.cluster.Run(run.ID())
 					require.NotNil(t, run)
@@ -410,9 +409,9 @@ func TestEmptiedNodesLeaveTheCluster(t *testing.T) {
 	}
 }
 
-// A manager may be lost at any moment, also while it puts an end to a rebalance that was stopped.
-func TestAStoppedRebalanceStaysStoppedWhoeverIsLost(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+// A manager may be lost at any moment, even while it cleans up after a stopped rebalance.
+func TestAStoppedRebalanceStaysStoppedIfTheNextManagerIsLostToo(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		i.stuckAt(5)
 		run := i.start()
 		synctest.Wait()
@@ -429,19 +428,19 @@ func TestAStoppedRebalanceStaysStoppedWhoeverIsLost(t *testing.T) {
 		_, err = i.store.CompareAndSet(t.Context(), "running", record, 0) // as if the report had been saved, and no more
 		require.NoError(t, err)
 		i.open(4)
-		i.requireNoMore(1)
+		i.requireRebalanceCount(1)
 	})
 }
 
-// What could not start again because of something else must not start by itself days later, when the manager is started the next time.
-func TestARebalanceThatWasGivenUpIsForgotten(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+// Another operation has kept it from resuming. It must not start by itself days later, at the manager's next start.
+func TestARebalanceThatCouldNotBeResumedIsForgotten(t *testing.T) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		_, err := i.cluster.StartMaintenance(t.Context(), time.Hour, "")
 		require.NoError(t, err)
 		i.stuckAt(5)
 		i.start()
 		synctest.Wait()
-		i.lost()
+		i.replaceManager()
 		actortest.Elapse(time.Minute)
 		require.Equal(t, RetryPending, i.pending().State)
 		changed := make(chan struct{})
@@ -458,32 +457,32 @@ func TestARebalanceThatWasGivenUpIsForgotten(t *testing.T) {
 		close(changed)
 		require.NoError(t, <-ended)
 		require.Nil(t, i.pending())
-		i.lost()
-		i.requireNoMore(1)
+		i.replaceManager()
+		i.requireRebalanceCount(1)
 	})
 }
 
-// requireNoMore lets the manager do what it wants, and counts the rebalances so far.
-func (i *interrupted) requireNoMore(rebalances int) {
+// requireRebalanceCount gives the manager time to start rebalances, and checks how many there have been.
+func (i *interrupted) requireRebalanceCount(rebalances int) {
 	i.t.Helper()
 	actortest.Elapse(time.Minute)
 	reports, err := i.cluster.Reports(i.t.Context())
 	require.NoError(i.t, err)
 	assert.Len(i.t, reports, rebalances)
-	assert.False(i.t, i.records())
+	assert.False(i.t, i.hasRunningRecord())
 }
 
 func TestTheNextManagerKeepsTheThrottleOfARebalance(t *testing.T) {
-	resuming(t, 8, func(t *testing.T, i *interrupted) {
+	inResumingCluster(t, 8, func(t *testing.T, i *interrupted) {
 		i.stuckAt(5)
 		i.start()
 		synctest.Wait()
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
-		i.lost()
+		i.replaceManager()
 		assert.Equal(t, Throttle{MovesPerNode: 1}, i.cluster.Throttle())
 		actortest.Elapse(time.Minute)
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{}))
-		i.lost()
+		i.replaceManager()
 		assert.Equal(t, Throttle{}, i.cluster.Throttle())
 	})
 }

@@ -96,8 +96,8 @@ func TestAPlanSaysWhatMoves(t *testing.T) {
 	})
 }
 
-// What a node does not tell is open, not nothing.
-func TestAPlanDoesNotGuess(t *testing.T) {
+// They are unknown, not zero.
+func TestAPlanHasNoItemCountsForNodesThatDoNotAnswer(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Node == "n1" {
@@ -113,7 +113,7 @@ func TestAPlanDoesNotGuess(t *testing.T) {
 	})
 }
 
-// The map that results is the plan's, also where one that is made now would be another.
+// The resulting map is the plan's, even if planning again would give another.
 func TestAPlanIsExecutedUnchanged(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		plan := throughJSON(t, i.plan())
@@ -144,7 +144,7 @@ func TestAPlanIsExecutedUnchanged(t *testing.T) {
 	})
 }
 
-func TestAPlanThatDoesNotFitIsRefused(t *testing.T) {
+func TestAnOutdatedPlanIsRefused(t *testing.T) {
 	edit := func(i *interrupted, f func(*store.BucketDoc)) {
 		_, err := i.cluster.buckets.Update(i.t.Context(), "orders", func(doc *store.BucketDoc) error {
 			f(doc)
@@ -206,8 +206,8 @@ func TestAPlanThatDoesNotFitIsRefused(t *testing.T) {
 	}
 }
 
-// A plan that somebody has edited so that it makes no sense is refused too.
-func TestAPlanThatMakesNoSenseIsRefused(t *testing.T) {
+// People may edit plans.
+func TestAnInconsistentPlanIsRefused(t *testing.T) {
 	for want, edit := range map[string]func(r *Request){
 		"rebalance: Request.Keep and Request.Plan are mutually exclusive: the plan says which nodes are kept":       func(r *Request) { r.Keep = []string{"n1"} },
 		"rebalance: Request.Buckets and Request.Plan are mutually exclusive: the plan says which buckets are moved": func(r *Request) { r.Buckets = []string{"orders"} },
@@ -257,7 +257,7 @@ func TestAPlanIsCheckedAgainBeforeItsFirstMove(t *testing.T) {
 		assert.Equal(t, "orders", changed.Bucket)
 		assert.Contains(t, changed.What, "has chain")
 		assert.Zero(t, report.MovesPlanned)
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 

@@ -15,9 +15,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/progresstest"
 )
 
-// Whatever a node leaves unanswered: who asks how far the rebalance is gets an answer at once, and the progress that is seen
-// never falls.
-func TestHistory_29(t *testing.T) {
+// Whichever operation a node leaves unanswered, Status and State answer at once.
+func TestHistory_29_ProgressIsAlwaysAvailableAndNeverFalls(t *testing.T) {
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 		silent := ""
 		reached := make(chan struct{})
@@ -75,12 +74,11 @@ func TestHistory_29(t *testing.T) {
 		last := seen[len(seen)-1]
 		require.Equal(t, Idle, last.State)
 		require.Empty(t, last.InFlight)
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-// What is under way is shown with its step and what it waits for.
-func TestProgressShowsWhatIsUnderWay(t *testing.T) {
+func TestProgressShowsEachRunningMoveWithItsStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 8)
 		defer i.close()
@@ -114,9 +112,8 @@ func TestProgressShowsWhatIsUnderWay(t *testing.T) {
 	})
 }
 
-// A rebalance in which nothing advances is told, with the vbuckets and the steps that they wait in, once; and again when it
-// goes on.
-func TestARebalanceThatIsStuckIsTold(t *testing.T) {
+// One event lists the waiting vbuckets with their steps, and another follows when the rebalance advances again.
+func TestAStuckRebalanceIsReported(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
@@ -124,8 +121,8 @@ func TestARebalanceThatIsStuckIsTold(t *testing.T) {
 		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
 		defer i.close()
 		i.addNode()
-		news := i.cluster.Events().Subscribe(1000)
-		defer news.Close()
+		events := i.cluster.Events().Subscribe(1000)
+		defer events.Close()
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What == "open" {
 				return after(ctx, 10*time.Minute)
@@ -138,8 +135,8 @@ func TestARebalanceThatIsStuckIsTold(t *testing.T) {
 		require.NoError(t, report.Err)
 		var stuck []RebalanceStuck
 		var unstuck []RebalanceUnstuck
-		for len(news.C()) > 0 {
-			switch e := (<-news.C()).(type) {
+		for len(events.C()) > 0 {
+			switch e := (<-events.C()).(type) {
 			case RebalanceStuck:
 				stuck = append(stuck, e)
 			case RebalanceUnstuck:
@@ -160,8 +157,8 @@ func TestARebalanceThatIsStuckIsTold(t *testing.T) {
 	})
 }
 
-// A copy that gets further keeps a rebalance from being stuck, however long its step takes.
-func TestACopyThatGetsFurtherIsAnAdvance(t *testing.T) {
+// It does not matter how long the step takes.
+func TestARebalanceIsNotStuckWhileACopyGrows(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
@@ -169,8 +166,8 @@ func TestACopyThatGetsFurtherIsAnAdvance(t *testing.T) {
 		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
 		defer i.close()
 		i.addNode()
-		news := i.cluster.Events().Subscribe(1000)
-		defer news.Close()
+		events := i.cluster.Events().Subscribe(1000)
+		defer events.Close()
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "open" {
 				return nil
@@ -186,8 +183,8 @@ func TestACopyThatGetsFurtherIsAnAdvance(t *testing.T) {
 		report, err := i.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		for len(news.C()) > 0 {
-			_, stuck := (<-news.C()).(RebalanceStuck)
+		for len(events.C()) > 0 {
+			_, stuck := (<-events.C()).(RebalanceStuck)
 			assert.False(t, stuck)
 		}
 	})

@@ -46,7 +46,7 @@ func (i *interrupted) published() error {
 	return i.cluster.buckets.PublishAndWait(i.t.Context(), "orders")
 }
 
-func TestChangesThatComeWhileOneIsUnderWayGoOutTogether(t *testing.T) {
+func TestChangesDuringAPublicationAreBatched(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		ops := i.journal()
 		gate := i.world.gate
@@ -65,7 +65,7 @@ func TestChangesThatComeWhileOneIsUnderWayGoOutTogether(t *testing.T) {
 	})
 }
 
-// A node that does not answer holds up nobody else, and gets the newest when it does.
+// A silent node delays no other node, and gets the newest map once it answers.
 func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -94,7 +94,7 @@ func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
 	})
 }
 
-func TestWhatIsUnchangedIsNotSentAgain(t *testing.T) {
+func TestAnUnchangedMapIsNotSentAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		ops := i.journal()
 		require.NoError(t, i.published())
@@ -103,9 +103,8 @@ func TestWhatIsUnchangedIsNotSentAgain(t *testing.T) {
 	})
 }
 
-// A publisher that dies leaves an attempt behind that has not noticed. Its successor does not overtake it: nodes take whatever
-// comes last, and that must be the newest.
-func TestAPublisherDoesNotOvertakeTheAttemptOfOneThatDied(t *testing.T) {
+// A request of the dead publisher may still be running. Nodes keep whichever map arrives last, so the successor must not overtake that request.
+func TestARestartedPublisherWaitsForItsPredecessorsRequest(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		underWay, goOn := make(chan struct{}), make(chan struct{})
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -127,13 +126,12 @@ func TestAPublisherDoesNotOvertakeTheAttemptOfOneThatDied(t *testing.T) {
 		synctest.Wait()
 		require.NoError(t, i.published())
 		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, i.revisions())
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 	})
 }
 
-// An attempt that was given up may be on the wire, and arrive behind the next one: the newest is sent once more when that can
-// not happen any more, and then no more.
-func TestAfterAnAttemptThatWasGivenUpTheNewestIsRepeated(t *testing.T) {
+// An abandoned request may still be on the wire, and arrive after the next one. So the newest map is sent once more when that can no longer happen.
+func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 	for name, c := range map[string]struct {
 		interrupt func(*interrupted)
 		repeated  map[string]int
@@ -163,15 +161,15 @@ func TestAfterAnAttemptThatWasGivenUpTheNewestIsRepeated(t *testing.T) {
 				i.world.mu.Unlock()
 				require.NoError(t, after(t.Context(), publish.AttemptLimit+publish.RetryPause))
 				assert.Equal(t, late+1, i.revisions()["n1"])
-				assert.Equal(t, c.repeated, whats(ops()))
+				assert.Equal(t, c.repeated, countByKind(ops()))
 				require.NoError(t, after(t.Context(), time.Minute))
-				assert.Equal(t, c.repeated, whats(ops()))
+				assert.Equal(t, c.repeated, countByKind(ops()))
 			})
 		})
 	}
 }
 
-func TestAMapOfABucketThatIsNotThere(t *testing.T) {
+func TestPublishingAnUnknownBucketFailsWithoutACrash(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		publisher := i.cluster.system.Whereis("publisher")
 		require.ErrorIs(t, i.cluster.buckets.PublishAndWait(t.Context(), "nothing"), store.ErrNotFound)
@@ -179,7 +177,7 @@ func TestAMapOfABucketThatIsNotThere(t *testing.T) {
 	})
 }
 
-// nodeList is what clients are told that have chosen no bucket.
+// nodeList is the configuration for clients that have selected no bucket.
 type nodeList struct {
 	Revision int64 `json:"rev"`
 	Epoch    int64 `json:"revEpoch"`
@@ -197,7 +195,7 @@ func (l nodeList) addrs() (addrs []string) {
 	return addrs
 }
 
-// listed is what each node tells clients that have chosen no bucket: the list without its engine's identity, nothing if it names no node.
+// listed returns each node's [nodeList], without the engine's identity. Lists that name no node are left out.
 func (i *interrupted) listed() map[string]string {
 	i.world.mu.Lock()
 	defer i.world.mu.Unlock()
@@ -217,7 +215,7 @@ func (i *interrupted) listed() map[string]string {
 	return lists
 }
 
-// Who has chosen no bucket is told of the nodes, all of them, and only when they are others than before.
+// Clients that have selected no bucket get a list of all nodes. It is only sent again when the nodes change.
 func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		addrs := func(names ...string) (addrs []string) {
@@ -243,7 +241,7 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 		ops := i.journal()
 		i.touch()
 		require.NoError(t, i.published())
-		assert.Equal(t, map[string]int{"configuration": 3}, whats(ops()), "a newer bucket is no news")
+		assert.Equal(t, map[string]int{"configuration": 3}, countByKind(ops()), "the list of nodes is unchanged")
 
 		i.world.mu.Lock()
 		i.world.nodes["n3"].exists = true
@@ -252,19 +250,19 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 		require.NoError(t, i.cluster.buckets.SetServers(t.Context(), "orders", []string{"n3", "n0", "n1", "n2"}))
 		i.cluster.buckets.Changed("orders")
 		require.NoError(t, after(t.Context(), time.Second), "the last map was sent a moment ago")
-		assert.Equal(t, map[string]int{"configuration": 4, "node list": 4}, whats(ops()))
+		assert.Equal(t, map[string]int{"configuration": 4, "node list": 4}, countByKind(ops()))
 		now := parsed(i.listed()["n3"])
 		assert.Equal(t, addrs("n0", "n1", "n2", "n3"), now.addrs(), "in the order in which they came")
 		assert.Greater(t, now.Revision, before.Revision)
 		for name, list := range i.listed() {
 			assert.Equal(t, i.listed()["n3"], list, name)
 		}
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 	})
 }
 
-// Who waits until a bucket is published may then send clients to the nodes: they need the list as well.
-func TestPublishedMeansTheListOfNodesToo(t *testing.T) {
+// Its caller may then send clients to the nodes, and those need the list as well.
+func TestPublishedAlsoWaitsForTheListOfNodes(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -295,9 +293,9 @@ func TestPublishedMeansTheListOfNodesToo(t *testing.T) {
 	})
 }
 
-// Clients that learn from a node of a map without it close their connection to it, and one that is widely used never gets over that:
-// a node that leaves keeps the last map that it is in, which says where everything is by then.
-func TestANodeThatLeavesIsNotToldOfAMapWithoutIt(t *testing.T) {
+// Clients close their connection to a node that gives them a map without that node, and one widely used SDK never recovers from this. The last map
+// that lists the node already says where every vbucket is.
+func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		last := i.touch()
@@ -338,8 +336,8 @@ func TestANodeThatLeavesIsNotToldOfAMapWithoutIt(t *testing.T) {
 	})
 }
 
-// A client that takes two maps at once may be left with the older one. The last map of a rebalance comes alone.
-func TestTheLastMapOfARebalanceComesAlone(t *testing.T) {
+// A client that gets two maps at once may keep the older one.
+func TestTheLastMapOfARebalanceIsSentAfterADelay(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		var sent []time.Time
@@ -364,8 +362,8 @@ func TestTheLastMapOfARebalanceComesAlone(t *testing.T) {
 	})
 }
 
-// A node that is down is tried again at the publisher's pace, however many changes it has missed.
-func TestMissedChangesAreNotTriedAgainOneByOne(t *testing.T) {
+// A node that is down is retried at a fixed interval, however many changes it has missed.
+func TestRetriesDoNotMultiplyWithMissedChanges(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		i.world.setGate(func(_ context.Context, op fakeOp) error {
@@ -388,11 +386,11 @@ func TestMissedChangesAreNotTriedAgainOneByOne(t *testing.T) {
 			return errInjected
 		})
 		require.NoError(t, after(t.Context(), 10*publish.RetryPause+publish.RetryPause/2))
-		assert.Equal(t, map[string]int{"configuration": 2 * 10}, whats(ops()))
+		assert.Equal(t, map[string]int{"configuration": 2 * 10}, countByKind(ops()))
 	})
 }
 
-func TestAStopDoesNotWaitUntilTheLastMapMayCome(t *testing.T) {
+func TestAStopSkipsTheDelayBeforeTheLastMap(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		ops := i.journal()
@@ -409,11 +407,11 @@ func TestAStopDoesNotWaitUntilTheLastMapMayCome(t *testing.T) {
 		assert.Equal(t, Stopped, report.Outcome, "%v", report.Err)
 		assert.Zero(t, time.Since(began))
 		assert.NotZero(t, report.Moves)
-		assert.Equal(t, report.MovesPlanned, report.Moves, "it was over but for that")
+		assert.Equal(t, report.MovesPlanned, report.Moves, "only the last map was missing")
 	})
 }
 
-// What engines 7.2 and 8.0 agree to of what they are asked for.
+// The HELLO features that engines 7.2 and 8.0 accept.
 var (
 	agreed72 = []mcbp.Feature{
 		mcbp.FeatureXattr, mcbp.FeatureAltRequest, mcbp.FeatureSyncReplication, mcbp.FeatureCollections, mcbp.FeaturePreserveExpiry,
@@ -457,8 +455,8 @@ func TestANodeThatJoinsLowersTheCapabilities(t *testing.T) {
 	})
 }
 
-// A bucket of an earlier manager, and nodes that were upgraded, are asked again from time to time.
-func TestCapabilitiesFollowTheNodes(t *testing.T) {
+// The manager polls the nodes' features, because nodes may be upgraded, and an earlier manager may not have stored them.
+func TestCapabilitiesAreUpdatedAfterAnUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
 		i.open(2)
@@ -518,7 +516,7 @@ func TestANodeThatForgotTheCollectionsGetsThemAgain(t *testing.T) {
 	})
 }
 
-// A client that begins at a node without data learns there where its bucket is.
+// A client that first connects to a node without data learns there where its bucket is.
 func TestNodesWithoutDataHaveTheMapToo(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.mu.Lock()
@@ -527,8 +525,8 @@ func TestNodesWithoutDataHaveTheMapToo(t *testing.T) {
 		<-time.After(2 * publish.AnnounceInterval)
 		assert.Equal(t, i.world.published(t, "n0"), i.world.published(t, "n3"))
 		listed := i.listed()
-		revision := regexp.MustCompile(`"rev":\d+`) // who knows it already is not told a newer one
+		revision := regexp.MustCompile(`"rev":\d+`) // a node that already has the list gets no newer revision
 		assert.Equal(t, revision.ReplaceAllString(listed["n0"], ""), revision.ReplaceAllString(listed["n3"], ""))
-		assert.Empty(t, i.world.wrong)
+		assert.Empty(t, i.world.violations)
 	})
 }

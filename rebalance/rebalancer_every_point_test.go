@@ -24,7 +24,7 @@ import (
 )
 
 // These tests interrupt a rebalance at its operations, one after another: every state change, stream, question, takeover and
-// publication that it makes; which of them, -points says. Afterwards the janitor must have repaired what it can, no vbucket may have lost
+// publication that it makes. The flag -points chooses among them. Afterwards the janitor must have repaired what it can, no vbucket may have lost
 // data or ever had two actives, and another rebalance must complete.
 
 // everyPoint calls interrupt for operations of a rebalance, all or a sample, with a gate that lets it do something at that
@@ -73,7 +73,7 @@ func TestARebalanceThatFailsAtAnyPoint(t *testing.T) {
 			failed++
 			assert.Contains(t, report.Cause[len(report.Cause)-1], errInjected.Error())
 		}
-		i.repaired()
+		i.requireRecovery()
 	})
 	assertOften(t, failed)
 }
@@ -95,7 +95,7 @@ func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
 		if report.Outcome == Failed {
 			assert.NotEmpty(t, report.Cause)
 		}
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
@@ -133,7 +133,7 @@ func stopAt(t *testing.T, i *interrupted, at int, hold func(ctx context.Context)
 	report, err := run.Wait(t.Context())
 	require.NoError(t, err)
 	assert.NotEqual(t, Failed, report.Outcome)
-	i.repaired()
+	i.requireRecovery()
 }
 
 // hangAt lets a rebalance or failover hang at one of its operations, and at all that come after it.
@@ -152,8 +152,8 @@ func (i *interrupted) hangAt(at int) (reached <-chan struct{}) {
 	return hit
 }
 
-// reaches waits until a rebalance has reached a point. It returns false if the rebalance ends without: it may take fewer
-// operations this time. ended is closed when somebody who waits for the rebalance has an answer.
+// reaches waits until a rebalance has reached a point. It returns false if the rebalance ends first, since it may take fewer operations this time.
+// ended is closed when Run.Wait returns.
 func reaches(t *testing.T, run *Run, reached <-chan struct{}) (did bool, ended <-chan struct{}) {
 	t.Helper()
 	answered := make(chan struct{})
@@ -178,7 +178,7 @@ func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
 		<-ended
 		i.world.setGate(nil)
 		i.open(4)
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
@@ -209,13 +209,13 @@ func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 					require.NoError(t, err)
 				}
 				require.NoError(t, after(t.Context(), time.Second), "let the supervisor restart it")
-				i.repaired()
+				i.requireRecovery()
 			})
 		})
 	}
 }
 
-// A replication's crash ends the rebalance in the moment in which it is told, whatever the moves are doing.
+// A replication's crash ends the rebalance as soon as it is published, whatever the moves are doing.
 func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 	failed := 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
@@ -239,7 +239,7 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 			assert.ErrorIs(t, report.Err, errInjected)
 			assert.Contains(t, report.Err.Error(), "replication n1→n2/0: consumer connection crashed: injected")
 		}
-		i.repaired()
+		i.requireRecovery()
 	})
 	assertOften(t, failed)
 }
@@ -249,7 +249,7 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 var points = flag.String("points", long.Choose("two", "sample"),
 	"operations at which rebalances and failovers are interrupted: all, a sample with one of each kind, two, or their numbers, separated by commas")
 
-// pointsOf is the numbers of the operations that -points chooses.
+// pointsOf returns the numbers of the operations that -points chooses.
 func pointsOf(t *testing.T, operations []fakeOp) []int {
 	t.Helper()
 	var chosen []int
@@ -282,7 +282,7 @@ func pointsOf(t *testing.T, operations []fakeOp) []int {
 	return chosen
 }
 
-// logPoint says how to have a failure again.
+// logPoint says how to reproduce a failure.
 func logPoint(t *testing.T, at int) {
 	t.Helper()
 	if t.Failed() {
@@ -301,8 +301,8 @@ func assertOften(t *testing.T, times int) {
 	}
 }
 
-// Between looking and acting somebody else takes the bucket over: what was decided before is not written any more.
-func TestHistory_24(t *testing.T) {
+// Another operation claims the bucket between a check and the action that is based on it.
+func TestHistory_24_ASupersededRebalanceNoLongerChangesTheMap(t *testing.T) {
 	overtaken := 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 		var mu sync.Mutex
@@ -335,7 +335,7 @@ func TestHistory_24(t *testing.T) {
 				assert.Equal(t, claimed, doc.Map)
 			}
 		}
-		i.repaired()
+		i.requireRecovery()
 	})
 	assertOften(t, overtaken)
 }

@@ -19,9 +19,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// slow makes every stream take a second, so that moves take some, and the preparation before them too, so that something can come
-// before the first. It tells of the moves that begin.
-func (i *interrupted) slow() (begun func() int) {
+// slowDown makes opening a stream and creating a bucket take a second, so that a test can act during the moves, or before the first. The result
+// counts the moves that have begun.
+func (i *interrupted) slowDown() (begun func() int) {
 	i.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.What == "open" || op.What == "create bucket" {
 			return after(ctx, time.Second)
@@ -67,11 +67,11 @@ func (r *Run) ended() bool {
 	return err == nil
 }
 
-func TestAPauseHoldsWhatHasNotBegun(t *testing.T) {
+func TestAPauseLetsRunningMovesEndAndStartsNoOthers(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.cluster.limits.Schedule.MovesPerNode = 1
-		begun := i.slow()
+		begun := i.slowDown()
 		run := i.start()
 		assert.Equal(t, Rebalancing, run.now().State)
 		actortest.Elapse(1500 * time.Millisecond)
@@ -101,11 +101,10 @@ func TestAPauseHoldsWhatHasNotBegun(t *testing.T) {
 	})
 }
 
-// A pause that comes before the first move holds that one too, in every bucket that is still to come.
-func TestAPauseBeforeTheFirstMove(t *testing.T) {
+func TestAPauseAlsoHoldsBackTheFirstMove(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		begun := i.slow()
+		begun := i.slowDown()
 		run := i.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Hour)
@@ -120,7 +119,7 @@ func TestAPauseBeforeTheFirstMove(t *testing.T) {
 
 func TestAPausedRebalanceIsStopped(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		begun := i.slow()
+		begun := i.slowDown()
 		run := i.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
@@ -131,13 +130,13 @@ func TestAPausedRebalanceIsStopped(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, Stopped, report.Outcome)
 		assert.Zero(t, begun())
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
 func TestACrashEndsAPausedRebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.slow()
+		i.slowDown()
 		run := i.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
@@ -150,11 +149,11 @@ func TestACrashEndsAPausedRebalance(t *testing.T) {
 		assert.Equal(t, Failed, report.Outcome)
 		require.ErrorIs(t, report.Err, errInjected)
 		actortest.Elapse(time.Second)
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-// Paused at each of its operations and resumed later, a rebalance completes as if nothing had been.
+// A rebalance that is paused at any of its operations, and resumed later, completes normally.
 func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 	pauses := 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
@@ -182,7 +181,7 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		i.repaired()
+		i.requireRecovery()
 	})
 	assertOften(t, pauses)
 }
@@ -190,8 +189,8 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 // A rebalance that is stopped ends within this time, whatever it waits for.
 const stopBound = 10 * time.Second
 
-// stopPoints is every kind of thing that a rebalance waits for: an answer of a node, of the replications into it, of the
-// store. The tests of every point stop it at each single one; here each kind has its name, so that a new one is missed.
+// stopPoints lists every kind of answer that a rebalance waits for: from a node, from the replications into it, or from the store. The test fails if
+// a rebalance waits for a kind that is missing here.
 var stopPoints = []string{
 	"create bucket", "warm-up", "enable traffic", "query", "look", "prepare", "state replica", "state active", "open", "close", "seqno",
 	"estimate", "persistence", "takeover", "takeover with the consumer pending", "takeover with nobody active", "takeover that has happened", "delete", "release",
@@ -336,5 +335,5 @@ func (i *gatedWorld) stopsAt(point string, at int) {
 	require.NoError(t, err)
 	assert.NotEqual(t, Failed, report.Outcome)
 	i.gate(nil)
-	i.repaired()
+	i.requireRecovery()
 }

@@ -28,7 +28,7 @@ func TestARebalanceOfAnUnknownBucketIsRefused(t *testing.T) {
 	})
 }
 
-func TestANodeAddedDuringARebalanceHasNoPartInIt(t *testing.T) {
+func TestANodeAddedDuringARebalanceWaitsForTheNextOne(t *testing.T) {
 	inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {
 		w, c := i.world, i.cluster
 		require.NoError(t, c.AddNode(t.Context(), fakeNodeNamed(3)))
@@ -100,8 +100,7 @@ func TestAKeptCopyIsNotDeletedByARebalance(t *testing.T) {
 	})
 }
 
-// A node that is down is not waited for as one that warms up is.
-func TestHistory_21(t *testing.T) {
+func TestHistory_21_ARebalanceWaitsForAWarmUpButNotForADeadNode(t *testing.T) {
 	const warm = 30 * time.Second
 	for name, test := range map[string]struct {
 		down, warming string
@@ -109,11 +108,11 @@ func TestHistory_21(t *testing.T) {
 		took          time.Duration
 		want          string // of the error; empty for none
 	}{
-		"one that warms up":                 {warming: "n3", warm: warm, took: warm},
-		"one that never does":               {warming: "n3", warm: time.Hour, took: time.Minute, want: "node n3"},
-		"one that is down":                  {down: "n3", want: "creating the bucket failed: node n3: injected"},
-		"one of each, the former first":     {down: "n3", warming: "n4", warm: time.Hour, want: "creating the bucket failed: node n3: injected"},
-		"one of each, the latter by chance": {down: "n4", warming: "n3", warm: time.Hour, want: "creating the bucket failed: node n4: injected"},
+		"one that warms up":          {warming: "n3", warm: warm, took: warm},
+		"one that never does":        {warming: "n3", warm: time.Hour, took: time.Minute, want: "node n3"},
+		"one that is down":           {down: "n3", want: "creating the bucket failed: node n3: injected"},
+		"n3 is down and n4 warms up": {down: "n3", warming: "n4", warm: time.Hour, want: "creating the bucket failed: node n3: injected"},
+		"n3 warms up and n4 is down": {down: "n4", warming: "n3", warm: time.Hour, want: "creating the bucket failed: node n4: injected"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {

@@ -29,8 +29,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The report says what became of each vbucket, and who took part.
-func TestTheReportOfARebalance(t *testing.T) {
+func TestAReportListsEveryMoveAndNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 8)
 		defer i.close()
@@ -89,8 +88,7 @@ func TestTheReportOfARebalance(t *testing.T) {
 	})
 }
 
-// A report of a failure names the move that failed, and what became of the others.
-func TestTheReportOfAFailure(t *testing.T) {
+func TestTheReportOfAFailureHasTheOutcomeOfEachMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 8)
 		defer i.close()
@@ -135,8 +133,7 @@ func TestTheReportOfAFailure(t *testing.T) {
 	})
 }
 
-// The report of a rebalance that was stopped says of every move that was under way what became of it, of the last one too.
-func TestTheReportOfAStop(t *testing.T) {
+func TestTheReportOfAStopHasTheOutcomeOfEachRunningMove(t *testing.T) {
 	for what, last := range map[string]MoveOutcome{"takeover": MoveDone, "estimate": MoveStopped} {
 		t.Run(what, func(t *testing.T) {
 			inFakeCluster(t, func(t *testing.T, i *interrupted) {
@@ -159,14 +156,14 @@ func TestTheReportOfAStop(t *testing.T) {
 				}
 				assert.Positive(t, outcomes[last])
 				assert.Equal(t, report.Moves, outcomes[MoveDone])
-				assert.Zero(t, outcomes[MoveUnfinished], "each has told its end")
+				assert.Zero(t, outcomes[MoveUnfinished], "every move has reported its outcome")
 			})
 		})
 	}
 }
 
-// Of a rebalance that has to be killed it says at least which buckets were begun, and how many of their moves were done.
-func TestTheReportOfAStopThatIsOverdue(t *testing.T) {
+// A rebalance that does not stop in time is killed. Its report still says which buckets were begun, and how many of their moves were done.
+func TestTheReportOfAKilledRebalanceStillCountsItsMoves(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" {
@@ -195,7 +192,7 @@ func TestTheReportOfAStopThatIsOverdue(t *testing.T) {
 	})
 }
 
-// Reports say who asked for something and why, whether the request or the context says so; the context is believed.
+// The origin may come from the request or from the context. If both have one, the context wins.
 func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, i *interrupted) {
 		goOn := make(chan struct{}) // the rebalance could fail before anybody looks
@@ -254,7 +251,7 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 
 // The leader is lost at every step of a rebalance. Whoever takes over its store finds the rebalance interrupted, says so in
 // a report, and can rebalance.
-func TestHistory_25(t *testing.T) {
+func TestHistory_25_TheNextManagerReportsAnInterruptedRebalance(t *testing.T) {
 	unfinished := 0
 	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
 		reached := i.hangAt(at)
@@ -280,14 +277,14 @@ func TestHistory_25(t *testing.T) {
 			require.LessOrEqual(t, report.Moves, report.MovesPlanned)
 			require.Equal(t, []string{"n3"}, report.NodesAdded)
 		}
-		require.False(t, i.records(), "the residual state is gone")
-		i.repaired()
+		require.False(t, i.hasRunningRecord(), "the residual state is gone")
+		i.requireRecovery()
 	})
 	assertOften(t, unfinished)
 }
 
-// The same without any bucket: the clean-up is not the business of a bucket's janitor.
-func TestHistory_25_WithoutBuckets(t *testing.T) {
+// The clean-up must not depend on a bucket's janitor.
+func TestHistory_25_AnInterruptedRebalanceIsReportedEvenWithoutBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := &interrupted{t: t, world: newFakeWorld(3), store: store.NewMemory()}
 		i.open(3)
@@ -341,11 +338,11 @@ func TestTheNextOrchestratorReportsTheInterruptedRebalance(t *testing.T) {
 		later, err := i.cluster.Run(run.ID()).Wait(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Interrupted, later.Outcome)
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
-// How many moves an interrupted rebalance had done is told by the map.
+// The number of completed moves is derived from the map.
 func TestAnInterruptedRebalanceCountsItsMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 8)
@@ -373,7 +370,7 @@ func TestAnInterruptedRebalanceCountsItsMoves(t *testing.T) {
 	})
 }
 
-// The last five reports are kept, newest first, over the end of the manager.
+// The last five reports are kept, newest first, even over a restart of the manager.
 func TestTheLastReportsAreKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 3)
@@ -409,7 +406,7 @@ func TestTheLastReportsAreKept(t *testing.T) {
 	})
 }
 
-// A report that was read back has its error with all types that somebody may look for.
+// The error of a stored report keeps all types that callers may test for.
 func TestTheErrorOfAReportOutlivesTheManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		i := newInterrupted(t, 3)
@@ -441,14 +438,14 @@ func TestTheErrorOfAReportOutlivesTheManager(t *testing.T) {
 // slowStore holds up the writes of reports until it is let go.
 type slowStore struct {
 	store.Store
-	hold  atomic.Bool
-	letGo chan struct{}
+	hold    atomic.Bool
+	release chan struct{}
 }
 
 func (s *slowStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
 	if s.hold.Load() && len(key) > len("reports/") && key[:len("reports/")] == "reports/" {
 		select {
-		case <-s.letGo:
+		case <-s.release:
 		case <-ctx.Done():
 			return 0, context.Cause(ctx)
 		}
@@ -456,11 +453,10 @@ func (s *slowStore) CompareAndSet(ctx context.Context, key string, value []byte,
 	return s.Store.CompareAndSet(ctx, key, value, expected)
 }
 
-// The state does not say that a rebalance is over before its report can be read; and that it is complete is told when it is
-// on record.
-func TestTheReportComesBeforeTheState(t *testing.T) {
+// A success is only reported once it is stored.
+func TestTheStateIsNotIdleBeforeTheReportIsStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := &slowStore{Store: store.NewMemory(), letGo: make(chan struct{})}
+		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
 		i := &interrupted{t: t, world: newFakeWorld(4), store: slow}
 		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
 		defer i.close()
@@ -475,9 +471,9 @@ func TestTheReportComesBeforeTheState(t *testing.T) {
 		_, err = i.cluster.Rebalance(t.Context(), request)
 		require.ErrorIs(t, err, ErrRebalanceRunning)
 		select {
-		case <-slow.letGo:
+		case <-slow.release:
 		default:
-			close(slow.letGo)
+			close(slow.release)
 		}
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
@@ -490,10 +486,10 @@ func TestTheReportComesBeforeTheState(t *testing.T) {
 	})
 }
 
-// A store that hangs holds up the outcome only so long.
+// The wait for the store has a timeout.
 func TestAStoreThatHangsDoesNotHideTheOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := &slowStore{Store: store.NewMemory(), letGo: make(chan struct{})}
+		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
 		i := &interrupted{t: t, world: newFakeWorld(4), store: slow}
 		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
 		defer i.close()
@@ -508,10 +504,10 @@ func TestAStoreThatHangsDoesNotHideTheOutcome(t *testing.T) {
 	})
 }
 
-// A failure is told although it is not on record yet.
+// A failure is reported before it is stored.
 func TestAFailureDoesNotWaitForTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		slow := &slowStore{Store: store.NewMemory(), letGo: make(chan struct{})}
+		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
 		i := &interrupted{t: t, world: newFakeWorld(4), store: slow}
 		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
 		i.addNode()
@@ -530,14 +526,14 @@ func TestAFailureDoesNotWaitForTheStore(t *testing.T) {
 		found, err := i.cluster.Report(t.Context(), report.ID)
 		require.NoError(t, err)
 		assert.Equal(t, report.Cause, found.Cause)
-		close(slow.letGo)
+		close(slow.release)
 		i.close() // waits for the record
 		_, _, err = slow.Get(t.Context(), "running")
 		assert.ErrorIs(t, err, store.ErrNotFound)
 	})
 }
 
-func TestTheTypeOfARebalance(t *testing.T) {
+func TestTheTypeOfARebalanceFollowsFromAddedAndRemovedNodes(t *testing.T) {
 	for _, test := range []struct {
 		added, removed int
 		want           RebalanceType
@@ -546,7 +542,7 @@ func TestTheTypeOfARebalance(t *testing.T) {
 	}
 }
 
-// documentedReport is the report of a rebalance that failed with its second move, as the account of it makes it.
+// documentedReport builds the report of a rebalance whose second move has failed.
 func documentedReport(t *testing.T) Report {
 	t.Helper()
 	at := time.Date(2026, 11, 27, 20, 14, 7, 0, time.UTC)
@@ -591,7 +587,7 @@ func documentedReport(t *testing.T) Report {
 }
 
 // testdata/report.json, which docs/monitoring.md shows to people, is a report that the code makes, to the byte.
-func TestTheDocumentedReport(t *testing.T) {
+func TestTheDocumentedReportMatchesTheCode(t *testing.T) {
 	documented, err := os.ReadFile("testdata/report.json")
 	require.NoError(t, err)
 	assert.Equal(t, indented(t, documentedReport(t)), string(documented))

@@ -26,7 +26,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// serveStandalone makes a node serve a bucket without a manager, with documents if there is a value.
+// serveStandalone makes a node serve a bucket without a manager. Unless value is empty, each vbucket gets a document.
 func serveStandalone(w *clustertest.World, name string, bucket rebalance.BucketConfig, value string) {
 	w.T.Helper()
 	node := w.Nodes[name]
@@ -55,8 +55,7 @@ func serveStandalone(w *clustertest.World, name string, bucket rebalance.BucketC
 	}
 }
 
-// requireStandaloneDocuments requires that the actives of a bucket have the documents that serveAlone wrote, as the map says, and that
-// there is no other active.
+// requireStandaloneDocuments checks that the actives in the map have the documents that serveStandalone wrote, and that there is no other active.
 func requireStandaloneDocuments(w *clustertest.World, bucket rebalance.BucketConfig, value string, nodes ...string) {
 	w.T.Helper()
 	chains, err := w.Cluster.Map(w.Ctx, bucket.Name)
@@ -89,9 +88,9 @@ func requireStandaloneDocuments(w *clustertest.World, bucket rebalance.BucketCon
 
 var stock = rebalance.BucketConfig{Name: "stock", VBuckets: 16, Replicas: 1}
 
-// A node that has a manager's map lets nobody in by itself after a restart. Without one it would, and vbuckets that have moved
-// away would be active twice.
-func TestANodeIsToldThatItIsNotAloneBeforeAnythingMoves(t *testing.T) {
+// A node that has a manager's map admits no clients by itself after a restart. Without that map it would, and vbuckets that have moved away would
+// have two actives.
+func TestAStandaloneNodeGetsTheClustersMapBeforeAnythingMoves(t *testing.T) {
 	script := fault.NewScript(1)
 	w := clustertest.NewWith(t, 2, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4}, func(o *kvnode.Options) { o.Faults = script })
 	serveStandalone(w, "n1", stock, "old")
@@ -108,8 +107,8 @@ func TestANodeIsToldThatItIsNotAloneBeforeAnythingMoves(t *testing.T) {
 	assert.False(t, publish.Parse(text, stock.Name).Standalone)
 }
 
-// Clients write all the time while a node that served them alone becomes part of a cluster and its bucket is spread.
-func TestANodeBringsItsDocumentsIntoACluster(t *testing.T) {
+// Clients keep writing while the node joins and its bucket is spread over the cluster.
+func TestAStandaloneNodeBringsItsDocumentsIntoACluster(t *testing.T) {
 	w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1})
 	serveStandalone(w, "n2", stock, "old")
 	stop, written := make(chan struct{}), atomic.Int64{}
@@ -178,7 +177,7 @@ func setOnAnyNode(w *clustertest.World, bucket string, vb uint16, key, value str
 }
 
 // The janitor may be faster, which makes no difference.
-func TestACreationTakesTheDocumentsOfANodeThatServedAlone(t *testing.T) {
+func TestCreateBucketAdoptsTheDocumentsOfAStandaloneNode(t *testing.T) {
 	w := clustertest.New(t, 3, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4})
 	serveStandalone(w, "n1", stock, "")
 	serveStandalone(w, "n2", stock, "here")
@@ -217,19 +216,21 @@ func TestDifferentBucketsOfOneNameAreNotMerged(t *testing.T) {
 	require.NoError(t, err)
 	document, err := client.Get(w.Ctx, 3, "alone")
 	require.NoError(t, err)
-	assert.Equal(t, "n3", string(document.Value), "it goes on alone")
+	assert.Equal(t, "n3", string(document.Value), "it stays standalone")
 }
 
-// A node without a disk forgets that it is part of a cluster. Started alone again, with clients that write to it at once, it
-// must not replace the replicas of what it had.
-func TestANodeThatServesAloneAgainTakesNothingAway(t *testing.T) {
+// A node without a disk forgets that it is part of a cluster. If it restarts standalone and clients write to it at once, its new data must not
+// replace the replicas of its old data.
+func TestANodeThatRestartsStandaloneDoesNotOverwriteItsReplicas(t *testing.T) {
 	t.Parallel()
 	for _, watched := range []time.Duration{0, 10 * time.Second} { // the first manager may not have polled the copies since the writes
-		t.Run(watched.String(), func(t *testing.T) { clustertest.InVirtualTime(t, func(t *testing.T) { servesAloneAgain(t, watched) }) })
+		t.Run(watched.String(), func(t *testing.T) {
+			clustertest.InVirtualTime(t, func(t *testing.T) { restartsStandalone(t, watched) })
+		})
 	}
 }
 
-func servesAloneAgain(t *testing.T, watched time.Duration) {
+func restartsStandalone(t *testing.T, watched time.Duration) {
 	kept := store.NewMemory()
 	w := clustertest.New(t, 2, 2, stock, func(c *rebalance.Config) { c.Store = kept })
 	written := w.Write(200, "old ")

@@ -15,8 +15,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/inspecttest"
 )
 
-// The status of a cluster says what goes on, and how each bucket is.
-func TestTheStatusOfACluster(t *testing.T) {
+func TestTheStatusDescribesMembersBucketsAndTheLastRebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		status, err := i.cluster.Status(t.Context())
 		require.NoError(t, err)
@@ -56,8 +55,7 @@ func TestTheStatusOfACluster(t *testing.T) {
 	})
 }
 
-// What the janitor left alone is in the status, with the reason, until it is repaired.
-func TestTheStatusNamesWhatIsHeld(t *testing.T) {
+func TestTheStatusListsHeldVBucketsUntilTheyAreRepaired(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		m, err := i.cluster.Map(t.Context(), "orders")
 		require.NoError(t, err)
@@ -101,8 +99,7 @@ func TestTheStatusNamesWhatIsHeld(t *testing.T) {
 	})
 }
 
-// Handles on runs can be had again, those of the last that ended too, and no more than are kept.
-func TestRunsCanBeHadAgain(t *testing.T) {
+func TestRecentRunsCanBeLookedUpByID(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		assert.Nil(t, i.cluster.CurrentRun())
 		assert.Nil(t, i.cluster.Run("nobody"))
@@ -130,7 +127,7 @@ func TestRunsCanBeHadAgain(t *testing.T) {
 // A retry is in the status with the time that is left.
 func TestTheStatusShowsTheRetry(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, i *interrupted) {
-		i.failing()
+		i.failTakeovers()
 		report := i.failed()
 		require.NoError(t, after(t.Context(), 20*time.Second))
 		status, err := i.cluster.Status(t.Context())
@@ -187,8 +184,7 @@ func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
 	})
 }
 
-// What a cluster does is seen in its metrics, while it does it and afterwards.
-func TestMetricsOfARebalance(t *testing.T) {
+func TestMetricsFollowARebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		now := func() map[string]float64 { return inspecttest.Figures(t, i.cluster.inspector.Meter) }
 		idle := now()

@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// agedStore is what is known of the age of a store with the bucket orders, over fake nodes, and the guard that asks for it.
+// agedStore returns the check of a store's age, and the guard that uses it, for the bucket orders on fake nodes.
 func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.StoreAge, *nodes.Guard) {
 	memory := store.NewMemory()
 	buckets, err := store.NewBuckets(t.Context(), memory)
@@ -29,12 +29,13 @@ func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.
 	}
 	_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "orders", UUID: "1", VBuckets: 1, Servers: []string{"n0"}, Map: vbmap.Map{{"n0"}}})
 	require.NoError(t, err)
-	n := nodes.New(nodes.Options{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, enginecmd.NewEngines(connect, func(string) string { return "" }).Send)
+	engines := enginecmd.NewEngines(connect, func(string) string { return "" })
+	n := nodes.New(nodes.Options{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, engines.Send)
 	return n.Age, n.Guard
 }
 
-// Whoever looks at a new bucket while the janitor compares its copies does not undo that.
-func TestACheckOfAStoresAgeKeepsWhatWasComparedMeanwhile(t *testing.T) {
+// The janitor may compare a new bucket's copies while the check runs.
+func TestACheckOfAStoresAgeKeepsTheResultOfAConcurrentComparison(t *testing.T) {
 	world := newFakeWorld(1)
 	var age *nodes.StoreAge
 	age, guard := agedStore(t, world, func(node, bucket string) (engineconn.KV, error) {
@@ -45,8 +46,8 @@ func TestACheckOfAStoresAgeKeepsWhatWasComparedMeanwhile(t *testing.T) {
 	assert.NoError(t, guard.Problem(nodes.Change, "orders", ""))
 }
 
-// newer gives a node a map that is newer than the store.
-func newer(t *testing.T, world *fakeWorld, node string) {
+// publishNewerMap gives a node a map that is newer than the store.
+func publishNewerMap(t *testing.T, world *fakeWorld, node string) {
 	client, err := world.connect(node, "orders")
 	require.NoError(t, err)
 	require.NoError(t, client.SetClusterConfig(t.Context(), "orders", 9, 9, []byte(`{"name":"orders","uuid":"1","rev":9,"revEpoch":9}`)))
@@ -54,7 +55,7 @@ func newer(t *testing.T, world *fakeWorld, node string) {
 
 func TestSilentNodesDoNotConfirmAStore(t *testing.T) {
 	world := newFakeWorld(2)
-	newer(t, world, "n1")
+	publishNewerMap(t, world, "n1")
 	age, guard := agedStore(t, world, world.connect)
 	var older *StoreOlderError
 
@@ -67,12 +68,12 @@ func TestSilentNodesDoNotConfirmAStore(t *testing.T) {
 	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older)
 	world.setDown("n0", false)
 	world.setDown("n1", true)
-	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older, "silence takes nothing back")
+	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older, "the finding stands although the node is silent now")
 }
 
 func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 	world := newFakeWorld(2)
-	newer(t, world, "n1")
+	publishNewerMap(t, world, "n1")
 	age, guard := agedStore(t, world, world.connect)
 	world.setDown("n1", true)
 	require.NoError(t, age.Check(t.Context(), "orders"))
@@ -86,7 +87,7 @@ func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 }
 
 // Members that are no servers may have copies from after the store was copied. Only opening the bucket there shows them.
-func TestANodeThatHasNoCopiesDoesNotKeepTheBucket(t *testing.T) {
+func TestABucketThatWasOnlyOpenedToLookForCopiesIsDeletedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.close()
 		for _, node := range []string{"n0", "n1", "n2", "n3"} {
@@ -96,7 +97,7 @@ func TestANodeThatHasNoCopiesDoesNotKeepTheBucket(t *testing.T) {
 		i.open(3)
 		require.NoError(t, i.janitor().Problem())
 		created := slices.ContainsFunc(ops(), func(op fakeOp) bool { return op.Node == "n3" && op.What == "create bucket" })
-		assert.True(t, created, "it was looked at")
+		assert.True(t, created, "the node was searched for copies")
 		i.world.mu.Lock()
 		defer i.world.mu.Unlock()
 		assert.False(t, i.world.nodes["n3"].exists)
@@ -105,7 +106,7 @@ func TestANodeThatHasNoCopiesDoesNotKeepTheBucket(t *testing.T) {
 }
 
 // The restart of a node breaks off the janitor. Its next run finds the bucket that the first one has opened.
-func TestALookThatIsBrokenOffLeavesNoBucket(t *testing.T) {
+func TestACancelledSearchForCopiesLeavesNoBucket(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		i.close()
 		for _, node := range []string{"n0", "n1", "n2", "n3"} {

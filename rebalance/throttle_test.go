@@ -26,7 +26,7 @@ func (i *interrupted) newCopies() (copies uint64) {
 	return copies
 }
 
-func TestBytesPerSecondAreKept(t *testing.T) {
+func TestARebalanceKeepsToItsBytesPerSecond(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		const rate = 10_000
 		copies := i.newCopies()
@@ -51,18 +51,17 @@ func TestBytesPerSecondAreKept(t *testing.T) {
 		took := report.Ended.Sub(report.Started).Seconds()
 		assert.Greater(t, took, float64(copies-4)*100*documentBytes/rate)
 		assert.Less(t, took, float64(copies+4)*100*documentBytes/rate)
-		i.repaired()
+		i.requireRecovery()
 		for node, r := range i.world.replications {
 			assert.Empty(t, r.counted, "into %s nothing is counted any more", node)
 		}
 	})
 }
 
-// Changed while a rebalance runs, also from nothing to something.
-func TestAThrottleIsChangedOnTheWay(t *testing.T) {
+func TestAThrottleCanBeChangedDuringARebalance(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		begun := i.slow()
+		begun := i.slowDown()
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1}))
 		run := i.start()
 		actortest.Elapse(time.Hour)
@@ -81,7 +80,7 @@ func TestAThrottleIsChangedOnTheWay(t *testing.T) {
 		require.NoError(t, run.Stop(t.Context()))
 		assert.LessOrEqual(t, time.Since(stopping), 10*time.Second, "it can be stopped meanwhile")
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{}))
-		i.repaired()
+		i.requireRecovery()
 	})
 }
 
@@ -89,7 +88,7 @@ func TestAThrottleIsChangedOnTheWay(t *testing.T) {
 func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 	long.Only(t)
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.slow()
+		i.slowDown()
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1000}))
 		run, seen := i.start(), map[uint16]bool{}
 		for !run.ended() {
@@ -104,7 +103,7 @@ func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 	})
 }
 
-func TestMovesPerNodeAreKept(t *testing.T) {
+func TestARebalanceKeepsToItsMovesPerNode(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
 		i.world.setGate(func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Millisecond) })
@@ -139,7 +138,7 @@ func TestMovesPerNodeAreKept(t *testing.T) {
 	})
 }
 
-func TestAThrottleMustMakeSense(t *testing.T) {
+func TestANegativeThrottleIsRefused(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		require.EqualError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: -1}), "rebalance: Throttle.MovesPerNode is -1")
 		require.EqualError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: -5}), "rebalance: Throttle.BytesPerSecond is -5")
@@ -155,8 +154,8 @@ func TestAThrottleNeverExceedsTheSchedule(t *testing.T) {
 	assert.Equal(t, schedule.Limits{BackfillsPerNode: 3}, settings.ThrottledLimits(Throttle{}, schedule.Limits{BackfillsPerNode: 3}))
 }
 
-// What a killed rebalance left counted is not the next one's.
-func TestARebalanceCountsItsOwnTraffic(t *testing.T) {
+// A killed rebalance may have left vbuckets tracked.
+func TestARebalanceOnlyCountsItsOwnTraffic(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, i *interrupted) {
 		for _, r := range i.world.replications {
 			r.TrackTraffic([]uint16{0, 1, 2, 3, 4, 5, 6, 7})
@@ -169,9 +168,8 @@ func TestARebalanceCountsItsOwnTraffic(t *testing.T) {
 	})
 }
 
-// Whoever slows rebalances down by a command does not expect a restart of the manager to end that. Another throttle in the
-// configuration does.
-func TestAThrottleOfACommandOutlivesItsManager(t *testing.T) {
+// An operator who slows rebalances down does not expect a restart to undo that. A changed throttle in the configuration does undo it.
+func TestAThrottleSetByACommandOutlivesItsManager(t *testing.T) {
 	kept := store.NewMemory()
 	open := func(configured Throttle) *Cluster {
 		c, err := Open(t.Context(), Config{Store: kept, Nodes: []Node{{Name: "n0", Addr: "127.0.0.1:1"}}, Throttle: configured, Management: Management{Disabled: true}})

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-func TestDefaultTablesAskAboutTheFramesOfDCPWire13(t *testing.T) {
+func TestDefaultTablesOnlyAskAboutFramesThatOpenOrCloseStreamsOrSetStates(t *testing.T) {
 	type key struct {
 		magic mcbp.Magic
 		op    mcbp.Opcode

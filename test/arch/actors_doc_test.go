@@ -127,7 +127,7 @@ func TestEveryCaseOfOTPHasATestOrAReason(t *testing.T) {
 			}
 			if name, ok := strings.CutPrefix(f.Name.Name, "TestOTP_"); ok {
 				require.Containsf(t, tests, s.dir, "%s: %s", s.file, f.Name.Name)
-				tests[s.dir][name] = true
+				tests[s.dir][withoutRule(name)] = true
 			}
 		}
 	}

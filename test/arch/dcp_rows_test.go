@@ -55,6 +55,11 @@ func testFunctions(t *testing.T, dir string) map[string]*ast.FuncDecl {
 	return tests
 }
 
+// withoutRule removes the rule in words that may end the name of a numbered test: "h3_AResetFailsAdds" becomes "h3".
+func withoutRule(name string) string {
+	return regexp.MustCompile(`_[A-Z][A-Za-z0-9]*$`).ReplaceAllString(name, "")
+}
+
 // rowsOf takes a test's name apart into the rows that it is named after; nil if it names something else too.
 func rowsOf(name string, rows []referenceRow) []referenceRow {
 	longest := slices.SortedFunc(slices.Values(rows), func(a, b referenceRow) int { return len(b.id) - len(a.id) })
@@ -85,7 +90,7 @@ func storiesOf(t *testing.T, kind string, rows []referenceRow) []story {
 	var stories []story
 	for name, f := range testFunctions(t, "dcp") {
 		if rest, ok := strings.CutPrefix(name, prefix); ok {
-			stories = append(stories, story{name: name, comment: f.Doc.Text(), rows: rowsOf(rest, rows)})
+			stories = append(stories, story{name: name, comment: f.Doc.Text(), rows: rowsOf(withoutRule(rest), rows)})
 		}
 	}
 	files, err := filepath.Glob(filepath.Join(root, "dcp/testdata", dir, "*"))

@@ -84,6 +84,7 @@ func TestEveryBugThatOthersHadHasATest(t *testing.T) {
 	for name := range tests {
 		if regexp.MustCompile(`^TestHistory_\d`).MatchString(name) {
 			assert.Containsf(t, listed, name, "%s is not on the list", name)
+			assert.NotEqualf(t, name, withoutRule(name), "%s should also say its rule: TestHistory_7_EveryStopHasATimeout", name)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func sendInCollection(w *clustertest.World, opcode mcbp.Opcode, id uint32, key, 
 	return f, err
 }
 
-// awaitManifests waits until all these nodes have a manifest with one text in it and none with the other.
+// awaitManifests waits until the manifest of each of these nodes contains the first text, and not the second.
 func awaitManifests(w *clustertest.World, with, without string, nodes ...string) {
 	w.T.Helper()
 	require.Eventually(w.T, func() bool {
@@ -129,7 +129,7 @@ func TestABucketIsCreatedAgainWithItsCollections(t *testing.T) {
 	awaitManifests(w, `"paid"`, "nothing", "n0", "n1")
 }
 
-// Engines up to 7.6 find the manifest of an earlier life on their disk. It may have a higher uid, and the same ids for other
+// Engines up to 7.6 load the manifest of an earlier bucket of the same name from disk. It may have a higher uid, and use the same ids for other
 // collections.
 func TestAnOldManifestNeverWins(t *testing.T) {
 	long.Only(t)
@@ -158,7 +158,7 @@ func TestAnOldManifestNeverWins(t *testing.T) {
 }
 
 // The client learns why, and everything stays as it was.
-func TestWhatANodeRefusesOfCollectionsIsRefused(t *testing.T) {
+func TestAChangeOfCollectionsFailsIfAnyNodeRefusesIt(t *testing.T) {
 	w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) {
 		if o.Name == "n1" {
 			o.Version = kvnode.Version72

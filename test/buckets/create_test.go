@@ -44,7 +44,7 @@ func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
 	assert.Equal(t, "orders", taken.Bucket)
 	assert.NotEmpty(t, taken.UUID)
 
-	// The node that only the second had reached is its own until it lets go.
+	// The node that only the second manager has reached belongs to it until it is removed there.
 	_, err = second.Janitor(t.Context())
 	require.NoError(t, err)
 	var node *rebalance.NodeTakenError
@@ -58,7 +58,7 @@ func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, report.Err)
 
-	// Who opens the store anew is the same manager.
+	// A manager that opens the same store counts as the same manager.
 	require.NoError(t, first.Close(t.Context()))
 	again := open(mine, nodes)
 	report2, err := again.Janitor(t.Context())
@@ -69,7 +69,7 @@ func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
 	require.NoError(t, others.Close())
 }
 
-func TestABucketOfOurNameWithTooFewVBucketsIsToldFromOurs(t *testing.T) {
+func TestAForeignBucketWithTooFewVBucketsFailsTheRebalance(t *testing.T) {
 	w := clustertest.New(t, 2, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 64})
 	client, err := kv.Connect(w.Ctx, kv.Endpoint{Node: "n1", Addr: w.Nodes["n1"].Addr(), Credentials: clustertest.Admin}, "")
 	require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestABucketOfOurNameWithTooFewVBucketsIsToldFromOurs(t *testing.T) {
 	assert.True(t, w.Map().Balanced("n0"), "nothing has been changed")
 }
 
-// A creation that one node has no room for leaves nothing on the others. The next one may choose another size.
+// If one node has no room for the bucket, it is deleted from the others. The next attempt may choose another size.
 func TestAFailedCreationLeavesNoBucketBehind(t *testing.T) {
 	long.Only(t)
 	script := fault.NewScript(1)
@@ -104,7 +104,7 @@ func TestAFailedCreationLeavesNoBucketBehind(t *testing.T) {
 }
 
 // Work that grows with the number of buckets shows in their epochs: each repair takes one.
-func TestANewBucketCostsTheOthersNothing(t *testing.T) {
+func TestCreatingABucketStartsNoRepairOfTheOthers(t *testing.T) {
 	long.Only(t)
 	kept := store.NewMemory()
 	bucket := rebalance.BucketConfig{Name: "b0", VBuckets: 2, Replicas: 1}
@@ -124,7 +124,7 @@ func TestANewBucketCostsTheOthersNothing(t *testing.T) {
 }
 
 // Engines 7.2 refuse a setting that they don't know, and engines 8.0 need it.
-func TestOldAndNewEnginesGetTheirBucket(t *testing.T) {
+func TestABucketIsCreatedOnEnginesOfDifferentVersions(t *testing.T) {
 	long.Only(t)
 	w := clustertest.NewWith(t, 2, 2, clustertest.Orders, func(o *kvnode.Options) {
 		if o.Name == "n1" {

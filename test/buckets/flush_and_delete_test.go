@@ -14,8 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// Clients go on over the connections that they have.
-func TestClientsOfAFlushedBucketGoOn(t *testing.T) {
+func TestClientsKeepTheirConnectionsOverAFlush(t *testing.T) {
 	long.Only(t)
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1})
 	w.Write(40, "before ")
@@ -34,7 +33,7 @@ func TestClientsOfAFlushedBucketGoOn(t *testing.T) {
 	w.RequireClean()
 }
 
-func TestAFlushedBucketMissesNothing(t *testing.T) {
+func TestAFlushClearsTheReportedLosses(t *testing.T) {
 	long.Only(t)
 	w := clustertest.NewOnDisk(t, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8})
 	losses := func() []rebalance.PossibleLoss {
@@ -79,7 +78,7 @@ func TestAnAcknowledgedLossIsNotReportedAgainButTheNextOneIs(t *testing.T) {
 	require.ErrorIs(t, err, store.ErrNotFound)
 }
 
-func TestNothingIsLeftOfADeletedBucketsGaps(t *testing.T) {
+func TestDeletingABucketDeletesItsGapRecords(t *testing.T) {
 	long.Only(t)
 	documents := store.NewMemory()
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}, func(c *rebalance.Config) { c.Store = documents })

@@ -33,7 +33,7 @@ func (c shortOfMemory) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func TestNoClientsAreLetInToABucketWhoseKeysDidNotFit(t *testing.T) {
+func TestABucketWhoseKeysDoNotFitInMemoryAdmitsNoClients(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		var short atomic.Bool
 		onDisk := func(o *kvnode.Options) { o.Dir, o.DiskNoSync, o.BucketsOnDemand = t.TempDir(), true, true }

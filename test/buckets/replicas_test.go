@@ -55,7 +55,7 @@ func TestABucketWithThreeReplicasTakesDurableWrites(t *testing.T) {
 }
 
 // Managers of an earlier release left the engines at their default.
-func TestWhoWantsThreeReplicasIsToldOfEnginesThatThenRefuseDurableWrites(t *testing.T) {
+func TestRaisingReplicasToThreeWarnsOfEnginesThatWillRefuseDurableWrites(t *testing.T) {
 	bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}
 	w := clustertest.NewWith(t, 4, 4, bucket, clustertest.LikeRealEngines(t), func(config *rebalance.Config) {
 		node := config.Nodes[1]
@@ -93,8 +93,7 @@ func TestWhoWantsThreeReplicasIsToldOfEnginesThatThenRefuseDurableWrites(t *test
 	}
 }
 
-// Replicas equal their actives while clients write. One that has lost a write on the way is found, although it is as far as its
-// active.
+// Replicas equal their actives while clients write. A replica that has lost a write in transit is found, although it has the seqno of its active.
 func TestReplicasAreVerifiedUnderWrites(t *testing.T) {
 	script := fault.NewScript(1)
 	w := clustertest.NewWith(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}, func(o *kvnode.Options) { o.Faults = script })

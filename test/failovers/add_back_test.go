@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// What was replicated when a node was killed is served after its failover; what is written then is not lost when it is added
-// back, with the copies that it had.
+// Documents that were replicated before the kill are served after the failover. Documents that are written afterwards survive when the node is added
+// back with its old copies.
 func TestAKilledNodeIsFailedOverAndAddedBack(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
@@ -54,9 +54,9 @@ func TestAKilledNodeIsFailedOverAndAddedBack(t *testing.T) {
 	}
 }
 
-// A node that was paused when it was given up comes back and takes itself for the active: no map leads to it, the janitor
-// puts it right, and what was written to it meanwhile is kept until somebody says that it may go.
-func TestAPausedNodeComesBackAfterItsFailover(t *testing.T) {
+// A node is failed over while it is frozen, and still has active copies when it resumes. No map lists it, and the janitor demotes its copies. Writes
+// that it has taken meanwhile are kept until an operator discards them.
+func TestWritesToAStaleActiveAreKeptUntilTheyAreDiscarded(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.NewOnDisk(t, 4, clustertest.Orders)
@@ -118,7 +118,7 @@ func TestAddingBackWaitsForTheWarmUp(t *testing.T) {
 	})
 }
 
-func TestARebalanceBringsANodeWhatItHasMissed(t *testing.T) {
+func TestANodeThatIsAddedBackCatchesUp(t *testing.T) {
 	long.Only(t)
 	w := clustertest.NewOnDisk(t, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1})
 	w.Write(40, "first ")

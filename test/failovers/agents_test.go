@@ -15,14 +15,14 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// quickly makes silent nodes count as down soon.
-func quickly(c *rebalance.Config) { c.Limits.Frozen = 3 * time.Second }
+// shortFrozenTimeout makes silent nodes count as down soon.
+func shortFrozenTimeout(c *rebalance.Config) { c.Limits.Frozen = 3 * time.Second }
 
-// An engine whose agent is away serves its clients, and nobody can tell it to stop.
-func TestANodeThatCannotBeToldToStopIsNotGivenUp(t *testing.T) {
+// An engine whose agent is down keeps serving its clients, and the manager can't stop it.
+func TestAnEngineThatStillServesWithoutItsAgentIsNotFailedOver(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
-		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), quickly)
+		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), shortFrozenTimeout)
 		written := w.Write(100, "")
 		require.NoError(t, a["n1"].Close(w.Ctx))
 		request := rebalance.FailoverRequest{Nodes: []string{"n1"}}
@@ -36,18 +36,17 @@ func TestANodeThatCannotBeToldToStopIsNotGivenUp(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		w.RequireDocuments(written)
-		require.Positive(t, w.ActivesOn("n1"), "nobody could tell it")
+		require.Positive(t, w.ActivesOn("n1"), "the manager could not demote its copies")
 
 		a.Start(t, w.Node("n1"))
 		require.Eventually(t, func() bool { return w.ActivesOn("n1") == 0 }, 20*time.Second, 10*time.Millisecond)
 	})
 }
 
-// One that is dead along with its agent is given up as ever.
-func TestANodeThatIsLostWithItsAgentIsGivenUp(t *testing.T) {
+func TestANodeThatDiesWithItsAgentIsFailedOver(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
-		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), quickly)
+		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), shortFrozenTimeout)
 		written, m := w.Write(100, ""), w.Map()
 		require.Eventually(t, func() bool { return len(w.UnequalReplicas(m)) == 0 }, 10*time.Second, 10*time.Millisecond)
 		w.Nodes["n1"].Kill()
@@ -63,7 +62,7 @@ func TestANodeThatIsLostWithItsAgentIsGivenUp(t *testing.T) {
 func TestAFailoverDoesNotWaitForAReplicaThatHangs(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
-		w := clustertest.New(t, 4, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2}, a.OnMembers(t), quickly)
+		w := clustertest.New(t, 4, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2}, a.OnMembers(t), shortFrozenTimeout)
 		written, before := w.Write(100, ""), w.Map()
 		require.Eventually(t, func() bool { return len(w.UnequalReplicas(before)) == 0 }, 10*time.Second, 10*time.Millisecond)
 		w.Nodes["n2"].Pause()
@@ -85,10 +84,10 @@ func TestAFailoverDoesNotWaitForAReplicaThatHangs(t *testing.T) {
 }
 
 // Some of a node's vbuckets can't be failed over while another node is down. The node goes on serving these, and is replicated into.
-func TestANodeThatIsFailedOverInPartIsStillReplicatedInto(t *testing.T) {
+func TestAPartlyFailedOverNodeKeepsItsRemainingReplicas(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
-		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), quickly)
+		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), shortFrozenTimeout)
 		written := w.Write(100, "")
 		w.Nodes["n2"].Pause()
 		report, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
@@ -100,16 +99,16 @@ func TestANodeThatIsFailedOverInPartIsStillReplicatedInto(t *testing.T) {
 		require.True(t, slices.ContainsFunc(m, func(chain vbmap.Chain) bool { return slices.Contains(chain.Replicas(), "n1") }))
 		require.Eventually(t, func() bool { return w.Janitor().Fixes() == 0 && len(w.UnequalReplicas(m)) == 0 }, 20*time.Second, 10*time.Millisecond)
 		for range 3 {
-			require.Zero(t, w.Janitor().Fixes(), "nothing was ended that has to be begun again")
+			require.Zero(t, w.Janitor().Fixes(), "no stream was closed that has to be reopened")
 		}
 		w.RequireDocuments(written)
 	})
 }
 
-func TestWhoWatchesIsToldWhichNodesWouldBeFailedOver(t *testing.T) {
+func TestWatchModeOnlyReportsWhichNodesWouldBeFailedOver(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
-		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), quickly)
+		w := clustertest.New(t, 3, 3, clustertest.Orders, a.OnMembers(t), shortFrozenTimeout)
 		events := w.Cluster.Events().Subscribe(1000)
 		defer events.Close()
 		require.NoError(t, w.Cluster.SetAutoFailover(w.Ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverWatch, After: 5, MaxNodes: 1}))

@@ -20,7 +20,7 @@ import (
 )
 
 // A node that answers stops serving before another is promoted.
-func TestALivingNodeIsFailedOver(t *testing.T) {
+func TestARunningNodeIsFailedOver(t *testing.T) {
 	long.Only(t)
 	w := clustertest.New(t, 4, 4, clustertest.Orders)
 	written := w.Write(200, "first ")
@@ -36,7 +36,7 @@ func TestALivingNodeIsFailedOver(t *testing.T) {
 
 // Clients that know only an old map ask for a new one on NOT_MY_VBUCKET. A temporary failure would keep them at the node for ever. The map
 // that they get there still has the node: gocbcore hangs otherwise.
-func TestALivingNodeSendsItsClientsAwayOnceItIsFailedOver(t *testing.T) {
+func TestARunningNodeRedirectsItsClientsOnceItIsFailedOver(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 4, 4, clustertest.Orders)
@@ -74,9 +74,8 @@ func TestALivingNodeSendsItsClientsAwayOnceItIsFailedOver(t *testing.T) {
 	})
 }
 
-// What a node that still answers has acknowledged last reaches the others before one of them is promoted: nothing is lost, and the node's
-// copies can be used again.
-func TestTheLastWritesOfALivingNodeAreWaitedFor(t *testing.T) {
+// The node's last acknowledged writes reach its replicas before one of them is promoted. So nothing is lost, and the node's copies can be used again.
+func TestAFailoverWaitsForTheLastWritesOfARunningNode(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		script := fault.NewScript(1)
@@ -132,8 +131,7 @@ func TestANodeThatDiesInARebalanceIsFailedOver(t *testing.T) {
 	})
 }
 
-// No write at all is lost by a graceful failover.
-func TestAGracefulFailoverUnderWrites(t *testing.T) {
+func TestAGracefulFailoverLosesNoConcurrentWrite(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 4, 4, clustertest.Orders)
@@ -156,7 +154,7 @@ func TestAGracefulFailoverUnderWrites(t *testing.T) {
 }
 
 // A replica hangs, and then the active is lost. The other replica has everything since, so nobody has to wait for the one that hangs.
-func TestAFailoverWaitsForNoReplicaThatCanHaveNothingMore(t *testing.T) {
+func TestAFailoverDoesNotWaitForAReplicaThatIsKnownToBeBehind(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.NewOnDisk(t, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2})
@@ -181,8 +179,8 @@ func TestAFailoverWaitsForNoReplicaThatCanHaveNothingMore(t *testing.T) {
 	})
 }
 
-// Two of three copies are lost before anybody has looked at the writes that only these two have.
-func TestAYoungBucketIsNotTakenForAnEmptyOne(t *testing.T) {
+// Two of three copies are lost before the first poll. They may have had writes that the third lacks.
+func TestANewBucketIsNotAssumedToBeEmpty(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.NewOnDisk(t, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 2})
 		w.Kill("n0")
@@ -193,7 +191,7 @@ func TestAYoungBucketIsNotTakenForAnEmptyOne(t *testing.T) {
 	})
 }
 
-// A copy that was away while the others took writes is not the best one because it is the last one.
+// A copy that was down while the others took writes is not safe to promote just because it is the last one left.
 func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {

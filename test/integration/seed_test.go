@@ -66,7 +66,7 @@ func crashes(t *testing.T, kind fault.Kind, limits dcp.Limits, child string, che
 	assert.Len(t, p.crashes(), 1)
 }
 
-func TestRule3EarlyStreamEnd(t *testing.T) {
+func TestAnEarlyStreamEndCrashesTheConnection(t *testing.T) {
 	for _, kind := range []fault.Kind{fault.EarlyStreamEnd, fault.LateAnswer} {
 		t.Run(kind.String(), func(t *testing.T) {
 			crashes(t, kind, dcp.Limits{}, "consumer connection", func(t *testing.T, err error, record fault.Record) {
@@ -82,7 +82,7 @@ func TestRule3EarlyStreamEnd(t *testing.T) {
 	}
 }
 
-func TestRule1NoAddResponse(t *testing.T) {
+func TestAnUnansweredAddStreamCrashesTheConnection(t *testing.T) {
 	crashes(t, fault.NoAddResponse, dcp.Limits{Add: 200 * time.Millisecond}, "consumer connection", func(t *testing.T, err error, record fault.Record) {
 		t.Helper()
 		var timeout *dcp.AddStreamTimeout
@@ -92,7 +92,7 @@ func TestRule1NoAddResponse(t *testing.T) {
 	})
 }
 
-func TestRule4UnknownOpaque(t *testing.T) {
+func TestAnAnswerWithAnUnknownOpaqueCrashesTheConnection(t *testing.T) {
 	crashes(t, fault.UnknownOpaque, dcp.Limits{}, "consumer connection", func(t *testing.T, err error, record fault.Record) {
 		t.Helper()
 		var unknown *dcp.UnknownOpaque
@@ -116,7 +116,7 @@ func TestAnAddErrorIsOrdinary(t *testing.T) {
 	require.NoError(t, p.apply(10, 11, 12))
 }
 
-func TestRule2AndAStaleEndDuringATakeover(t *testing.T) {
+func TestAStaleStreamEndDoesNotDisturbATakeover(t *testing.T) {
 	p := newPair(t, fault.StaleStreamEnd, dcp.Limits{})
 	require.NoError(t, p.apply(5))
 	p.write(5, 50)

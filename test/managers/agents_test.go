@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// Over real nodes and sockets: a cluster is created, used and rebalanced by a manager that reaches nothing but agents.
-func TestAgentsDoAllThatAManagerDoes(t *testing.T) {
+// The manager has no password, so it can reach nothing but the agents.
+func TestEveryOperationWorksThroughAgents(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	w := clustertest.New(t, 4, 3, clustertest.Orders, a.OnMembers(t))
@@ -39,7 +39,7 @@ func TestAgentsDoAllThatAManagerDoes(t *testing.T) {
 }
 
 // A failover gives a node only a moment to demote its copies. A rebalance is in no such hurry.
-func TestABusyNodeJoins(t *testing.T) {
+func TestANodeThatIsSlowToConnectCanJoin(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
@@ -76,7 +76,7 @@ func TestTheManagerShowsTheTreesOfItsAgents(t *testing.T) {
 	})
 }
 
-// incarnations tells replications from those that have taken their places.
+// incarnations returns the incarnation of each replication, which changes when the replication is restarted.
 func incarnations(ctx context.Context, t *testing.T, c *rebalance.Cluster) map[string]string {
 	found := map[string]string{}
 	for _, r := range c.Replications(ctx) {
@@ -87,7 +87,7 @@ func incarnations(ctx context.Context, t *testing.T, c *rebalance.Cluster) map[s
 }
 
 // A manager that ends leaves its agents running, and the next one finds them.
-func TestReplicationGoesOnWithoutAManager(t *testing.T) {
+func TestReplicationContinuesWithoutAManager(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	var config rebalance.Config
@@ -124,7 +124,7 @@ func TestNodesMoveToAgentsAndBack(t *testing.T) {
 	written := map[string]string{}
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		pause := time.NewTicker(5 * time.Millisecond) // the processor is for the others
+		pause := time.NewTicker(5 * time.Millisecond) // leaves the processor to the cluster
 		defer pause.Stop()
 		for i := 0; writing.Err() == nil; i++ {
 			key, value := fmt.Sprintf("key-%d", i%50), fmt.Sprint(i)
@@ -162,8 +162,8 @@ func TestNodesMoveToAgentsAndBack(t *testing.T) {
 	}
 }
 
-// Two managers work on copies of one store. The one that was started first is told by the agents, and ends.
-func TestAManagerThatWasReplacedEnds(t *testing.T) {
+// Two managers work on copies of one store. The agents refuse the older manager, which then stops.
+func TestAManagerStopsWhenItsAgentsFollowAnother(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	var config rebalance.Config
@@ -191,9 +191,8 @@ func TestAManagerThatWasReplacedEnds(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// Somebody puts an old copy of the store in the place of the present one. Agents refuse the manager on it, until an operator says that it
-// is to lead.
-func TestAnOldCopyOfTheStoreLeadsOnlyOnDemand(t *testing.T) {
+// Somebody replaces the store with an old copy. Agents refuse its manager until an operator sets Supersede.
+func TestAManagerOnAnOldCopyOfTheStoreOnlyLeadsWithSupersede(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	var config rebalance.Config
@@ -236,7 +235,7 @@ func TestAnOldCopyOfTheStoreLeadsOnlyOnDemand(t *testing.T) {
 }
 
 // Clients and the other nodes go to a node's address, the manager only to its agent.
-func TestAnAddressLeadsToTheEngineOfTheAgent(t *testing.T) {
+func TestANodesAddressAndAgentMustLeadToTheSameEngine(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}
 	w := clustertest.New(t, 4, 2, clustertest.Orders, a.OnMembers(t))
@@ -253,7 +252,7 @@ func TestAnAddressLeadsToTheEngineOfTheAgent(t *testing.T) {
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, n2))
 }
 
-// The next manager's configuration has no agents any more: it replicates itself, and those that still run let go.
+// The next manager's configuration has no agents. It replicates by itself, and releases the agents that still run.
 func TestAManagerTakesAllNodesBackFromTheirAgents(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
@@ -281,8 +280,8 @@ func TestAManagerTakesAllNodesBackFromTheirAgents(t *testing.T) {
 	})
 }
 
-// A node whose agent has ended goes back to the manager.
-func TestANodeLeavesADeadAgent(t *testing.T) {
+// The manager then does the node's work itself.
+func TestADeadAgentCanBeRemovedFromItsNode(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a := clustertest.Agents{}
 		w := clustertest.New(t, 2, 2, clustertest.Orders, a.OnMembers(t), func(c *rebalance.Config) { c.Credentials = clustertest.Admin })

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-func TestReconfigure(t *testing.T) {
+func TestReconfigureAppliesWhatItCanAndListsWhatNeedsARestart(t *testing.T) {
 	long.Only(t)
 	var given rebalance.Config
 	w := clustertest.New(t, 3, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4}, func(c *rebalance.Config) { given = *c })
@@ -43,7 +43,7 @@ func TestReconfigure(t *testing.T) {
 	assert.Equal(t, 2, w.Cluster.Throttle().MovesPerNode)
 	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 4}))
 
-	// What commands have changed since stays.
+	// Changes that commands have made since then are kept.
 	require.NoError(t, w.Cluster.SetThrottle(w.Ctx, rebalance.Throttle{MovesPerNode: 1}))
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, w.Node("n2")))
 	require.NoError(t, w.Cluster.RemoveNode(w.Ctx, "n2"))
@@ -53,7 +53,7 @@ func TestReconfigure(t *testing.T) {
 	assert.Equal(t, 1, w.Cluster.Throttle().MovesPerNode)
 	assert.Equal(t, 3, w.Cluster.Nodes()[1].Weight)
 
-	// A node that is refused keeps nothing else from being applied.
+	// If one node is refused, the other changes are still applied.
 	changed.Nodes = append(changed.Nodes, rebalance.Node{Name: "again", Addr: w.Node("n0").Addr}, w.Node("n2"))
 	_, err = w.Cluster.Reconfigure(w.Ctx, changed)
 	var same *rebalance.SameEngineError
@@ -63,7 +63,7 @@ func TestReconfigure(t *testing.T) {
 }
 
 // With etcd a manager has no nodes in its configuration. When it goes back to a file, the old list must not undo commands.
-func TestAConfigurationWithoutNodesKeepsWhatCommandsHaveChanged(t *testing.T) {
+func TestAConfigurationWithoutNodesDoesNotBringRemovedNodesBack(t *testing.T) {
 	t.Parallel()
 	kept := store.NewMemory()
 	defer kept.Close()

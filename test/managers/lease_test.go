@@ -17,7 +17,7 @@ import (
 
 var errLost = errors.New("another manager leads")
 
-// leased is a store that can be lost.
+// leased is a store with a lease that a test can revoke.
 type leased struct {
 	store.Store
 
@@ -28,8 +28,8 @@ func (l leased) Until() time.Time      { return time.Now().Add(time.Hour) }
 func (l leased) Lost() <-chan struct{} { return l.lost }
 func (l leased) Err() error            { return errLost }
 
-// Without an agent nobody could keep a manager that was replaced from a node.
-func TestAClusterThatCanBeLostNeedsAgentsAndEndsWithItsStore(t *testing.T) {
+// Only an agent can keep a replaced manager away from its node.
+func TestAManagerWithALeaseNeedsAgentsAndStopsWhenItIsLost(t *testing.T) {
 	t.Parallel()
 	kept := leased{store.NewMemory(), make(chan struct{})}
 	defer kept.Close()

@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// askManager is a client's question to the manager.
+// askManager sends a request to the management port.
 func askManager(w *clustertest.World, method, path, user, password string, header http.Header) *http.Response {
 	w.T.Helper()
 	request, err := http.NewRequestWithContext(w.Ctx, method, "http://"+w.Cluster.ManagementAddr()+path, http.NoBody)
@@ -38,7 +38,13 @@ func askManager(w *clustertest.World, method, path, user, password string, heade
 	return answer
 }
 
-func TestTheManagerAnswersTheUsersOfTheNodes(t *testing.T) {
+// statusOf returns the HTTP status of a GET as the nodes' user, with this password.
+func statusOf(w *clustertest.World, path, password string) int {
+	w.T.Helper()
+	return askManager(w, "GET", path, clustertest.Admin.User, password, nil).StatusCode //nolint:bodyclose // askManager has it closed
+}
+
+func TestTheManagementPortOnlyServesUsersOfTheNodes(t *testing.T) {
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1})
 	const b, bs, list = "/pools/default/b/orders", "/pools/default/bs/orders", "/pools/default/nodeServices"
 	for _, c := range []struct {
@@ -97,23 +103,23 @@ func TestConnectorsLearnTheVersionAndTheBucket(t *testing.T) {
 }
 
 // Logins are checked by the nodes, but not every node answers.
-func TestAFrozenNodeKeepsNobodyFromLoggingIn(t *testing.T) {
+func TestLoginsWorkWhileANodeIsFrozen(t *testing.T) {
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1})
 	w.Nodes["n0"].Pause()
-	assert.Equal(t, http.StatusOK, askManager(w, "GET", "/pools/default/b/orders", clustertest.Admin.User, clustertest.Admin.Password, nil).StatusCode) //nolint:bodyclose // askManager has it closed
-	assert.Equal(t, http.StatusUnauthorized, askManager(w, "GET", "/whoami", clustertest.Admin.User, "guessed", nil).StatusCode)                        //nolint:bodyclose // askManager has it closed
+	assert.Equal(t, http.StatusOK, statusOf(w, "/pools/default/b/orders", clustertest.Admin.Password))
+	assert.Equal(t, http.StatusUnauthorized, statusOf(w, "/whoami", "guessed"))
 }
 
-func TestUsersOfAnotherClustersNodeDoNotGetIn(t *testing.T) {
+func TestANodeOfAnotherClusterIsNotUsedToCheckLogins(t *testing.T) {
 	w := clustertest.New(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4})
 	other := &clustertest.World{T: t, Ctx: w.Ctx, Cluster: clustertest.Open(t, rebalance.Config{Nodes: []rebalance.Node{w.Node("n0")}, Credentials: clustertest.Admin})}
 	require.ErrorAs(t, other.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "sessions", VBuckets: 4}), new(*rebalance.NodeTakenError))
-	assert.Equal(t, http.StatusOK, askManager(w, "GET", "/whoami", clustertest.Admin.User, clustertest.Admin.Password, nil).StatusCode)        //nolint:bodyclose // askManager has it closed
-	assert.NotEqual(t, http.StatusOK, askManager(other, "GET", "/whoami", clustertest.Admin.User, clustertest.Admin.Password, nil).StatusCode) //nolint:bodyclose // askManager has it closed
+	assert.Equal(t, http.StatusOK, statusOf(w, "/whoami", clustertest.Admin.Password))
+	assert.NotEqual(t, http.StatusOK, statusOf(other, "/whoami", clustertest.Admin.Password))
 }
 
-// Some clients follow the map there, and must hear of every change in the end.
-func TestTheManagerTellsWhoFollowsTheMap(t *testing.T) {
+// Some clients follow the map there, and must eventually get the newest one.
+func TestTheManagementPortStreamsChangesOfTheMap(t *testing.T) {
 	w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1})
 	answer := askManager(w, "GET", "/pools/default/bs/orders", clustertest.Admin.User, clustertest.Admin.Password, nil) //nolint:bodyclose // askManager has it closed
 	require.Equal(t, http.StatusOK, answer.StatusCode)
@@ -138,8 +144,8 @@ func TestTheManagerTellsWhoFollowsTheMap(t *testing.T) {
 	}
 }
 
-// Clients ignore a map of a revision that they know, so what it says of the manager has to stay true, or be told anew.
-func TestClientsFindTheManagerThatWasStartedAgain(t *testing.T) {
+// Clients ignore a map whose revision they know. So the manager's address in the map must stay valid, or be published with a new revision.
+func TestClientsFindARestartedManager(t *testing.T) {
 	kept := store.NewMemory()
 	w := clustertest.New(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4}, func(c *rebalance.Config) { c.Store = kept })
 	before := w.Cluster.ManagementAddr()
@@ -177,8 +183,8 @@ func TestAManagementPortThatClientsCannotUseIsRefused(t *testing.T) {
 	}
 }
 
-// The embedded node agrees to what it can do, and to nothing else.
-func TestTheMapOfEmbeddedNodesListsWhatTheyCanDo(t *testing.T) {
+// The embedded node accepts only the HELLO features that it implements.
+func TestTheMapListsTheCapabilitiesOfEmbeddedNodes(t *testing.T) {
 	w := clustertest.New(t, 1, 1, rebalance.BucketConfig{Name: "orders", VBuckets: 4})
 	text, err := w.Client("n0").ClusterConfig(w.Ctx)
 	require.NoError(t, err)

@@ -13,8 +13,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// A cluster shows the metrics of its replications and processes as long as it is open.
-func TestMetricsOfACluster(t *testing.T) {
+func TestAClusterExportsMetricsUntilItIsClosed(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	w := clustertest.New(t, 3, 3, clustertest.Orders, func(c *rebalance.Config) { c.Metrics = registry })
 	live := func() (streams float64) {

@@ -23,8 +23,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// aged is three nodes that have three revisions of a map, and a copy of the store from before all of them. n2 has the newest.
-type aged struct {
+// outdatedStore is three nodes with a rebalanced bucket, and a copy of the store from before the rebalance.
+type outdatedStore struct {
 	t     *testing.T
 	named []func(name string) rebalance.Node
 	copy  []byte
@@ -32,15 +32,15 @@ type aged struct {
 	newest vbmap.Map
 }
 
-func (a *aged) nodes() (nodes []rebalance.Node) {
+func (a *outdatedStore) nodes() (nodes []rebalance.Node) {
 	for i, named := range a.named {
 		nodes = append(nodes, named([]string{"n0", "n1", "n2"}[i]))
 	}
 	return nodes
 }
 
-func newAged(t *testing.T) *aged {
-	a := &aged{t: t, named: []func(string) rebalance.Node{clustertest.StartEngine(t), clustertest.StartEngine(t), clustertest.StartEngine(t)}}
+func newOutdatedStore(t *testing.T) *outdatedStore {
+	a := &outdatedStore{t: t, named: []func(string) rebalance.Node{clustertest.StartEngine(t), clustertest.StartEngine(t), clustertest.StartEngine(t)}}
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{Name: "shop", Nodes: a.nodes()[:2]})
 	require.NoError(t, err)
 	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}))
@@ -60,8 +60,8 @@ func newAged(t *testing.T) *aged {
 	return a
 }
 
-// states are those of all vbuckets of all nodes, to see that nobody has touched them.
-func (a *aged) states() (states []map[uint16]kv.VBucketInfo) {
+// states returns the vbuckets of all nodes, to check that nothing has changed them.
+func (a *outdatedStore) states() (states []map[uint16]kv.VBucketInfo) {
 	for _, node := range a.nodes() {
 		client, err := kv.Connect(a.t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
 		require.NoError(a.t, err)
@@ -73,8 +73,8 @@ func (a *aged) states() (states []map[uint16]kv.VBucketInfo) {
 	return states
 }
 
-// store is one that was made from the copy, or raw, as one that somebody has copied as a file.
-func (a *aged) store(raw bool) store.Store {
+// store restores the copy. With raw, the result looks like a store whose file was copied instead.
+func (a *outdatedStore) store(raw bool) store.Store {
 	s := store.NewMemory()
 	a.t.Cleanup(func() { assert.NoError(a.t, s.Close()) })
 	require.NoError(a.t, store.Restore(a.t.Context(), bytes.NewReader(a.copy), s))
@@ -89,10 +89,10 @@ func (a *aged) store(raw bool) store.Store {
 	return s
 }
 
-func TestAManagerWithAnOlderStoreKeepsItsHandsOffTheBucket(t *testing.T) {
+func TestAManagerWithAnOlderStoreDoesNotChangeTheBucket(t *testing.T) {
 	for name, raw := range map[string]bool{"a copy of the file": true, "a restored backup": false} {
 		t.Run(name, func(t *testing.T) {
-			a := newAged(t)
+			a := newOutdatedStore(t)
 			before := a.states()
 			cluster := clustertest.Open(t, rebalance.Config{Store: a.store(raw), Nodes: a.nodes()})
 			report, err := cluster.Janitor(t.Context())
@@ -112,13 +112,13 @@ func TestAManagerWithAnOlderStoreKeepsItsHandsOffTheBucket(t *testing.T) {
 			assert.Contains(t, status.Buckets[0].Hold, "shearpin buckets adopt orders")
 			assert.Equal(t, before, a.states())
 
-			a.adopted(cluster)
+			a.requireAdoption(cluster)
 		})
 	}
 }
 
-// adopted has the newest map taken, and checks that it is in force.
-func (a *aged) adopted(cluster *rebalance.Cluster) {
+// requireAdoption adopts the bucket, and checks that the newest map is then in force.
+func (a *outdatedStore) requireAdoption(cluster *rebalance.Cluster) {
 	a.t.Helper()
 	require.NoError(a.t, cluster.Adopt(a.t.Context(), "orders"))
 	report, err := cluster.Janitor(a.t.Context())
@@ -135,15 +135,15 @@ func (a *aged) adopted(cluster *rebalance.Cluster) {
 }
 
 func TestABucketIsAdoptedAfterTheStoreWasLost(t *testing.T) {
-	a := newAged(t)
+	a := newOutdatedStore(t)
 	cluster := clustertest.Open(t, rebalance.Config{Name: "shop", Nodes: a.nodes()})
 	var taken *rebalance.BucketTakenError
 	require.ErrorAs(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}), &taken)
 	require.ErrorIs(t, cluster.Adopt(t.Context(), "invoices"), rebalance.ErrNoPublishedMap)
-	a.adopted(cluster)
+	a.requireAdoption(cluster)
 }
 
-// republish gives a node the map that it has once more, as one that is older by some revisions and has another first chain.
+// republish replaces a node's map with one that is older by some revisions and has another first chain.
 func republish(t *testing.T, node rebalance.Node, older float64) {
 	t.Helper()
 	client, err := kv.Connect(t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
@@ -169,8 +169,8 @@ func republish(t *testing.T, node rebalance.Node, older float64) {
 }
 
 // Three nodes have three revisions, and the one with the newest is down at first.
-func TestTheNewestMapIsWaitedForWhenABucketIsAdopted(t *testing.T) {
-	a := newAged(t)
+func TestAdoptionWaitsForTheNodeWithTheNewestMap(t *testing.T) {
+	a := newOutdatedStore(t)
 	republish(t, a.nodes()[0], 2)
 	republish(t, a.nodes()[1], 1)
 	down := new(atomic.Bool)
@@ -195,14 +195,14 @@ func TestTheNewestMapIsWaitedForWhenABucketIsAdopted(t *testing.T) {
 	require.NoError(t, err)
 	require.ErrorAs(t, report.Problem(), &older)
 	assert.Equal(t, "n2", older.Node)
-	a.adopted(cluster)
+	a.requireAdoption(cluster)
 }
 
-// A node that was given up for the adoption, and returns, would otherwise stay active of what others are active of by then.
-func TestANodeThatABucketWasAdoptedWithoutCanReturn(t *testing.T) {
+// Its copies must not stay active, because other nodes may have the actives by then.
+func TestANodeThatWasLeftOutOfAnAdoptionCanReturn(t *testing.T) {
 	for name, lost := range map[string]bool{"an older store": false, "a lost store": true} {
 		t.Run(name, func(t *testing.T) {
-			a := newAged(t)
+			a := newOutdatedStore(t)
 			config := rebalance.Config{Nodes: a.nodes()}
 			if !lost {
 				config.Store = a.store(true)
@@ -235,9 +235,9 @@ func TestANodeThatABucketWasAdoptedWithoutCanReturn(t *testing.T) {
 	}
 }
 
-// Engines that were restarted have no map: what they are active of tells that the store is older.
-func TestAnOlderStoreIsFoundOutByTheCopiesOfRestartedEngines(t *testing.T) {
-	a := newAged(t)
+// Restarted engines have no map, but their active copies show that the store is older.
+func TestAnOlderStoreIsDetectedFromTheCopiesOfRestartedEngines(t *testing.T) {
+	a := newOutdatedStore(t)
 	for _, node := range a.nodes() {
 		client, err := kv.Connect(t.Context(), kv.Endpoint{Node: node.Name, Addr: node.Addr}, "orders")
 		require.NoError(t, err)
@@ -259,5 +259,5 @@ func TestAnOlderStoreIsFoundOutByTheCopiesOfRestartedEngines(t *testing.T) {
 	require.ErrorAs(t, report.Problem(), &older)
 	assert.Equal(t, "n2", older.Node)
 	assert.Zero(t, report.Fixes())
-	a.adopted(cluster)
+	a.requireAdoption(cluster)
 }

@@ -45,7 +45,7 @@ func rivals(t *testing.T, file bool, replicas int) (first, second *rebalance.Clu
 	} else {
 		var text bytes.Buffer
 		require.NoError(t, first.Backup(t.Context(), &text))
-		config.Store = (&aged{t: t, copy: text.Bytes()}).store(false)
+		config.Store = (&outdatedStore{t: t, copy: text.Bytes()}).store(false)
 	}
 	config.Dial = clustertest.Dialer(t, "rival")
 	return first, clustertest.Open(t, config)
@@ -61,7 +61,7 @@ func hasGivenWay(t *testing.T, manager *rebalance.Cluster) bool {
 }
 
 // Either manager may win the connections, and either may be the first with a newer map.
-func TestOfTwoManagersOnCopiesOfOneStoreOneGivesWay(t *testing.T) {
+func TestOneOfTwoManagersOnCopiesOfAStoreGivesWay(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		first, second := rivals(t, true, 1)
 		require.Eventually(t, func() bool { return hasGivenWay(t, first) != hasGivenWay(t, second) }, 20*time.Second, time.Second)

@@ -24,7 +24,9 @@ import (
 func TestARestartedEngineServesNoClientsUntilItHasTheUsers(t *testing.T) {
 	long.Only(t)
 	ctx := t.Context()
-	node, err := kvnode.Start(kvnode.Options{Name: "n0", User: clustertest.Admin.User, Password: clustertest.Admin.Password, Dir: t.TempDir(), DiskNoSync: true, BucketsOnDemand: true})
+	node, err := kvnode.Start(kvnode.Options{
+		Name: "n0", User: clustertest.Admin.User, Password: clustertest.Admin.Password, Dir: t.TempDir(), DiskNoSync: true, BucketsOnDemand: true,
+	})
 	require.NoError(t, err)
 	defer node.Close()
 	var broken atomic.Bool

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// A node that was shut down comes back at another address, with its files. Everybody follows it there.
+// A node that was shut down comes back at another address, with its files. The manager, replications and clients all switch to that address.
 func TestANodeMovesToAnotherAddress(t *testing.T) {
 	long.Only(t)
 	folders := map[string]string{}
@@ -68,7 +68,7 @@ func TestANodeMovesToAnotherAddress(t *testing.T) {
 	require.Eventually(t, func() bool {
 		text, err := w.Client("n0").ClusterConfig(w.Ctx)
 		return err == nil && strings.Contains(string(text), moved.Addr())
-	}, 10*time.Second, 10*time.Millisecond, "clients are told")
+	}, 10*time.Second, 10*time.Millisecond, "the map has the new address")
 	require.NoError(t, w.Rebalance(rebalance.Request{}).Err)
 	w.RequireDocuments(written)
 }

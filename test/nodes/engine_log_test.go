@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-func TestAnEnginesLogComesThroughItsAgent(t *testing.T) {
+func TestAnEnginesLogIsReadThroughItsAgent(t *testing.T) {
 	ctx, folder := t.Context(), t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(folder, "log"), 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(folder, "log", "memcached.log.000000.txt"), []byte("2025-01-02T03:04:05 slow: <ud>key</ud>\n"), 0o600))

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// elsewhere is the same node at an address that is spelt in another way.
-func elsewhere(n rebalance.Node) rebalance.Node {
+// viaLocalhost returns the same node with its address spelt differently.
+func viaLocalhost(n rebalance.Node) rebalance.Node {
 	n.Addr = strings.Replace(n.Addr, "127.0.0.1", "localhost", 1)
 	return n
 }
@@ -21,7 +21,7 @@ func elsewhere(n rebalance.Node) rebalance.Node {
 func TestASecondNameForAnEngineIsRefused(t *testing.T) {
 	one, other := clustertest.StartEngine(t), clustertest.StartEngine(t)
 	cluster := clustertest.Open(t, rebalance.Config{Nodes: []rebalance.Node{one("n1"), other("n2")}})
-	err := cluster.AddNode(t.Context(), elsewhere(one("n3")))
+	err := cluster.AddNode(t.Context(), viaLocalhost(one("n3")))
 	var same *rebalance.SameEngineError
 	require.ErrorAs(t, err, &same)
 	assert.Equal(t, "n1", same.Member.Name)
@@ -30,20 +30,20 @@ func TestASecondNameForAnEngineIsRefused(t *testing.T) {
 	// A node that was failed over comes back under its own name only.
 	_, err = cluster.Failover(t.Context(), rebalance.FailoverRequest{Nodes: []string{"n2"}})
 	require.NoError(t, err)
-	require.ErrorContains(t, cluster.AddNode(t.Context(), elsewhere(other("n4"))), "shearpin add-back n2")
+	require.ErrorContains(t, cluster.AddNode(t.Context(), viaLocalhost(other("n4"))), "shearpin add-back n2")
 
 	// Once its member is removed the engine can have any name.
 	require.NoError(t, cluster.RemoveNode(t.Context(), "n2"))
-	require.NoError(t, cluster.AddNode(t.Context(), elsewhere(other("n4"))))
+	require.NoError(t, cluster.AddNode(t.Context(), viaLocalhost(other("n4"))))
 }
 
-func TestASecondClusterOnAnEngineIsRefusedByNameOfTheFirst(t *testing.T) {
+func TestAnEngineOfAnotherClusterIsRefusedWithThatClustersName(t *testing.T) {
 	one, other := clustertest.StartEngine(t), clustertest.StartEngine(t)
 	first := clustertest.Open(t, rebalance.Config{Name: "shop", Nodes: []rebalance.Node{one("n1")}})
 	require.NoError(t, first.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4}))
 
 	second := clustertest.Open(t, rebalance.Config{Name: "lab", Nodes: []rebalance.Node{other("a")}})
-	err := second.AddNode(t.Context(), elsewhere(one("b")))
+	err := second.AddNode(t.Context(), viaLocalhost(one("b")))
 	var taken *rebalance.NodeTakenError
 	require.ErrorAs(t, err, &taken)
 	assert.Equal(t, "shop", taken.Cluster)
@@ -62,7 +62,7 @@ func TestASecondClusterOnAnEngineIsRefusedByNameOfTheFirst(t *testing.T) {
 	require.NoError(t, report.Problem())
 	assert.Zero(t, report.Fixes())
 
-	// A node that the first has removed is anybody's.
+	// Any cluster may add a node that another has removed.
 	require.NoError(t, second.RemoveNode(t.Context(), "a"))
 	require.NoError(t, first.AddNode(t.Context(), other("n2")))
 }
@@ -79,7 +79,7 @@ func TestAnEngineWithTwoNamesIsLeftAloneUntilOneIsRemoved(t *testing.T) {
 	require.NoError(t, before.Close(t.Context()))
 
 	// n2 is where n1 is from now on, as if it had been added so.
-	cluster := clustertest.Open(t, rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), elsewhere(one("n2"))}})
+	cluster := clustertest.Open(t, rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), viaLocalhost(one("n2"))}})
 	report, err := cluster.Janitor(t.Context())
 	require.NoError(t, err)
 	var names *rebalance.TwoNamesError

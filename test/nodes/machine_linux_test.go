@@ -18,7 +18,7 @@ import (
 )
 
 // The node keeps its documents in memory, so like a real engine it says nothing about its disk.
-func TestTheManagerKnowsTheMachineOfAnAgent(t *testing.T) {
+func TestAgentsReportTheResourcesOfTheirMachine(t *testing.T) {
 	ctx := t.Context()
 	var nodes []rebalance.Node
 	for _, name := range []string{"n0", "n1"} {

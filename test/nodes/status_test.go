@@ -37,7 +37,7 @@ func waitForNode(w *clustertest.World, events <-chan rebalance.Event, node strin
 	}
 }
 
-func TestStatusSaysHowNodesAre(t *testing.T) {
+func TestStatusSaysWhetherNodesAreUp(t *testing.T) {
 	long.Only(t)
 	registry := prometheus.NewRegistry()
 	w := clustertest.New(t, 2, 2, rebalance.BucketConfig{Name: "b", VBuckets: 4}, func(c *rebalance.Config) { c.Metrics = registry })
@@ -114,7 +114,7 @@ func requireVBucketCounts(w *clustertest.World, registry *prometheus.Registry, w
 }
 
 // Each of four nodes has four actives and four replicas.
-func TestALostMachineShowsUntilItsReplicasAreRebuilt(t *testing.T) {
+func TestALostMachineIsReportedUntilItsReplicasAreRebuilt(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a, registry := clustertest.Agents{}, prometheus.NewRegistry()
@@ -139,8 +139,8 @@ func TestALostMachineShowsUntilItsReplicasAreRebuilt(t *testing.T) {
 	})
 }
 
-// The janitor's interval is an hour here. Once it has seen the link hang, it keeps looking until the replicas are in sync.
-func TestAHangingLinkShowsUntilItsReplicasHaveCaughtUp(t *testing.T) {
+// The janitor's interval is an hour here. Once it has seen the link hang, it keeps polling until the replicas are in sync.
+func TestAHangingLinkIsReportedUntilItsReplicasHaveCaughtUp(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a, registry := clustertest.Agents{}, prometheus.NewRegistry()
@@ -161,7 +161,7 @@ func TestAHangingLinkShowsUntilItsReplicasHaveCaughtUp(t *testing.T) {
 }
 
 // After the restart of n0, n1 can't connect to it. Later runs of the janitor would have to wait for this one.
-func TestTheJanitorLeavesAHangingLinkToTheBackground(t *testing.T) {
+func TestTheJanitorReportsAHangingLinkWithoutWaitingForIt(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		a, registry := clustertest.Agents{}, prometheus.NewRegistry()

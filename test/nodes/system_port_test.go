@@ -71,7 +71,7 @@ func TestOnlyClientsNeedTheAddressOfANodeWithASystemPort(t *testing.T) {
 	})
 }
 
-func TestASystemPortLeadsToTheEngineOfItsNode(t *testing.T) {
+func TestASystemPortMustLeadToTheEngineOfItsNode(t *testing.T) {
 	withAndWithoutAgents(t, func(t *testing.T, option clustertest.Option, agent func(rebalance.Node) string) {
 		w := clustertest.New(t, 4, 2, clustertest.Orders, option)
 		written := w.Write(40, "first ")

@@ -32,7 +32,7 @@ func TestRebalanceFailsAtOnceWithTheTrueCauseAndTheNextOneCompletes(t *testing.T
 		kind fault.Kind
 		// restarts says whether a connection crashes.
 		restarts bool
-		// named says whether what happened tells of which vbucket: a closed socket, or a made-up opaque, does not.
+		// named says whether the fault identifies a vbucket. A closed socket or a made-up opaque does not.
 		named bool
 		cause string
 	}{
@@ -120,15 +120,15 @@ func TestALateStreamEndOfAnEarlierStreamDisturbsNothing(t *testing.T) {
 	w.RequireClean()
 }
 
-// A link that crashes too often is ended by its supervisor, and started again after a pause. Neither costs a rebalance the cause,
-// nor keeps the next one from running.
-func TestEachCrashOfALinkThatGivesUpIsTheCause(t *testing.T) {
+// A link that crashes too often is stopped by its supervisor, and started again after a delay. The rebalance still reports the crash as its cause,
+// and the next rebalance can run.
+func TestTheCauseIsReportedEvenIfALinkExceedsItsRestartLimit(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		script := fault.NewScript(1)
 		w := clustertest.NewWith(t, 3, 3, clustertest.Orders, func(o *kvnode.Options) { o.Faults = script })
-		news := w.Cluster.ReplicationEvents().Subscribe(1000)
-		defer news.Close()
+		events := w.Cluster.ReplicationEvents().Subscribe(1000)
+		defer events.Close()
 		leave := rebalance.Request{Keep: []string{"n0", "n1"}}
 		for gaveUp := 0; gaveUp < 2; {
 			janitor, err := w.Cluster.Janitor(w.Ctx) // the fault is for the rebalance
@@ -144,8 +144,8 @@ func TestEachCrashOfALinkThatGivesUpIsTheCause(t *testing.T) {
 			require.NoError(t, err)
 			var ended *dcp.UnexpectedStreamEnd
 			require.ErrorAs(t, w.Rebalance(leave).Err, &ended)
-			for len(news.C()) > 0 {
-				if e, ok := (<-news.C()).(dcp.ReplicationGaveUp); ok {
+			for len(events.C()) > 0 {
+				if e, ok := (<-events.C()).(dcp.ReplicationGaveUp); ok {
 					gaveUp++
 					require.ErrorAs(t, e.Reason, &ended)
 				}

@@ -26,7 +26,7 @@ func roomOf(plan *rebalance.Plan, node string, resource rebalance.NodeResource) 
 	return rebalance.NodeRoom{}
 }
 
-// What can't end well isn't begun: two nodes have no memory for what three had.
+// Two nodes don't have enough memory for the data of three.
 func TestARebalanceThatWouldFillItsNodesIsRefused(t *testing.T) {
 	const documents, length = 240, 1000
 	quota := kvnode.QuotaFor(documents, length) * 8 / 10 // each of three nodes has two thirds
@@ -61,15 +61,15 @@ func TestARebalanceThatWouldFillItsNodesIsRefused(t *testing.T) {
 	_, err = run.Wait(w.Ctx)
 	require.NoError(t, err)
 
-	// A node more is never too much.
+	// A rebalance that adds a node is never refused.
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, w.Node("n3")))
 	report := w.Rebalance(rebalance.Request{})
 	require.Equal(t, rebalance.Complete, report.Outcome, report.Err)
 	w.RequireDocuments(written)
 }
 
-// A node that was failed over has most of what it will get: that needs no second place.
-func TestCopiesThatAreThereNeedNoRoom(t *testing.T) {
+// A node that was failed over still has most of the data that it will get.
+func TestExistingCopiesNeedNoAdditionalRoom(t *testing.T) {
 	const documents, length = 240, 1000
 	w := clustertest.New(t, 3, 3, rebalance.BucketConfig{
 		Name: "orders", VBuckets: 32, Replicas: 1, QuotaBytes: kvnode.QuotaFor(documents, length) * 8 / 10,
@@ -83,7 +83,7 @@ func TestCopiesThatAreThereNeedNoRoom(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// Near its quota, an engine refuses new streams. Each case has one step of the moves from n0 to n2 meet that refusal.
+// Near its quota, an engine refuses new streams. In each case, one step of the moves from n0 to n2 is refused.
 func TestAMoveWaitsUntilItsProducerHasMemoryForAStream(t *testing.T) {
 	t.Parallel()
 	for _, test := range []struct {

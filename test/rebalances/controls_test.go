@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// Over real nodes: nothing moves in a pause, clients go on, and afterwards all are moved.
-func TestAPauseOverRealNodes(t *testing.T) {
+// Clients keep writing during the pause, and all moves are done after it.
+func TestNothingMovesWhileARebalanceIsPaused(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 4, 3, clustertest.Orders)
 		w.Write(100, "first ")
@@ -59,9 +59,8 @@ func started(events *actors.Subscription[rebalance.Event]) (count int) {
 	}
 }
 
-// Over real nodes: every other move is aborted as soon as it has begun. The others are carried out,
-// no document is lost, and a node that was to leave stays as long as it holds something.
-func TestAbortsOverRealNodes(t *testing.T) {
+// Every other move is aborted as soon as it has begun. The others complete, and a node that was to leave stays as long as it holds a copy.
+func TestAbortedMovesLoseNoDocuments(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 4, 4, clustertest.Orders)
 		written := w.Write(200, "first ")
@@ -114,9 +113,9 @@ func TestAbortsOverRealNodes(t *testing.T) {
 	})
 }
 
-// Over real nodes: with a limit far below the size of a vbucket, one moves and the others wait until the limit is lifted. What
-// was carried is what the documents of the new copies come to, and more, for frames have headers.
-func TestAThrottleOverRealNodes(t *testing.T) {
+// With a limit far below the size of a vbucket, one vbucket moves and the others wait. The counted bytes exceed the size of the copied documents,
+// because frames have headers.
+func TestAThrottleHoldsMovesBackUntilItIsLifted(t *testing.T) {
 	w := clustertest.New(t, 4, 3, clustertest.Orders, func(c *rebalance.Config) { c.Throttle.BytesPerSecond = 16 })
 	written := w.Write(400, strings.Repeat("long ", 1000))
 	require.NoError(t, w.Cluster.AddNode(t.Context(), w.Node("n3")))
@@ -150,7 +149,7 @@ func TestAThrottleOverRealNodes(t *testing.T) {
 		}
 	}
 	require.NoError(t, w.Cluster.SetThrottle(w.Ctx, rebalance.Throttle{BytesPerSecond: 17}))
-	assert.Equal(t, 1, begun+started(events), "what has been carried is an hour's worth")
+	assert.Equal(t, 1, begun+started(events), "the first move has used up the allowance for an hour")
 	require.NoError(t, w.Cluster.SetThrottle(w.Ctx, rebalance.Throttle{}))
 	report, err := run.Wait(w.Ctx)
 	require.NoError(t, err)
@@ -165,8 +164,7 @@ func TestAThrottleOverRealNodes(t *testing.T) {
 	w.RequireClean()
 }
 
-// Over real nodes, while clients write: digests are met, or seqnos do.
-func TestAVerificationOverRealNodes(t *testing.T) {
+func TestMovesAreVerifiedWhileClientsWrite(t *testing.T) {
 	for _, verification := range []rebalance.Verification{rebalance.VerifySeqnos, rebalance.VerifyData} {
 		t.Run(string(verification), func(t *testing.T) {
 			w := clustertest.New(t, 4, 3, clustertest.Orders, func(c *rebalance.Config) { c.Verify = verification })
@@ -185,9 +183,8 @@ func TestAVerificationOverRealNodes(t *testing.T) {
 	}
 }
 
-// A plan that went through a file is executed as it is, over real nodes: no copy is built before, and the map that results
-// is the plan's.
-func TestAPlanOverRealNodes(t *testing.T) {
+// Planning builds no copies, and the resulting map is the plan's.
+func TestASavedPlanIsExecutedExactlyOnce(t *testing.T) {
 	w := clustertest.New(t, 4, 3, clustertest.Orders)
 	written := w.Write(200, "first ")
 	require.NoError(t, w.Cluster.AddNode(t.Context(), w.Node("n3")))
@@ -215,8 +212,7 @@ func TestAPlanOverRealNodes(t *testing.T) {
 	require.ErrorAs(t, err, &changed)
 }
 
-// With nodes that speak the protocol: documents and bytes are counted, and what has happened can be read back.
-func TestTheAccountOfARebalanceOfNodes(t *testing.T) {
+func TestTheReportAndTheEventLogAccountForEveryMove(t *testing.T) {
 	w := clustertest.New(t, 4, 3, clustertest.Orders)
 	w.RequireDocuments(w.Write(400, "first "))
 	require.NoError(t, w.Cluster.AddNode(t.Context(), w.Node("n3")))

@@ -26,7 +26,7 @@ func requireBlamed(t *testing.T, report *rebalance.Report, problems ...rebalance
 }
 
 // A frozen node keeps its connections open and says nothing. Every wait for it would last for minutes.
-func TestRebalanceEndsWithAFrozenNode(t *testing.T) {
+func TestARebalanceFailsIfANodeFreezes(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
@@ -131,9 +131,8 @@ func TestARebalanceWaitsForAFullNodeThatHasDataToPersist(t *testing.T) {
 	}
 }
 
-// A node that dies in the middle ends the rebalance; the janitor says whom it waits for, and repairs when it is asked
-// about what does not depend on the node.
-func TestANodeThatDiesInTheMiddle(t *testing.T) {
+// The janitor names the node that it waits for, and repairs the vbuckets that don't depend on that node.
+func TestADeadNodeFailsTheRebalanceButOtherVBucketsAreServed(t *testing.T) {
 	long.Only(t)
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w := clustertest.New(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 64, Replicas: 1})

@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// requireSameRoles asks that both maps have the same actives and the same replicas, in whatever order.
+// requireSameRoles checks that both maps have the same actives and the same replicas, in any order.
 func requireSameRoles(t *testing.T, want, got vbmap.Map) {
 	t.Helper()
 	require.Len(t, got, len(want))
@@ -25,7 +25,6 @@ func requireSameRoles(t *testing.T, want, got vbmap.Map) {
 	}
 }
 
-// After a failover and the way back everything is where it was.
 func TestAfterFailoverAndAddBackTheMapIsAsBefore(t *testing.T) {
 	w := clustertest.New(t, 4, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 32, Replicas: 1})
 	before := w.Map()
@@ -44,8 +43,8 @@ func TestAfterFailoverAndAddBackTheMapIsAsBefore(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// A graceful failover makes a map that nobody wants to come back to.
-func TestAfterAGracefulFailoverTheMapIsRememberedToo(t *testing.T) {
+// The intermediate map of the graceful failover must not be remembered as one to return to.
+func TestAfterAGracefulFailoverAndAddBackTheMapIsAsBefore(t *testing.T) {
 	w := clustertest.New(t, 4, 4, rebalance.BucketConfig{Name: "orders", VBuckets: 32, Replicas: 1})
 	before := w.Map()
 	run, err := w.Cluster.GracefulFailover(w.Ctx, []string{"n2"})
@@ -59,8 +58,7 @@ func TestAfterAGracefulFailoverTheMapIsRememberedToo(t *testing.T) {
 	requireSameRoles(t, before, w.Map())
 }
 
-// A node that takes the place of one that was failed over gets exactly what that one had.
-func TestANodeThatReplacesAFailedOneGetsItsPart(t *testing.T) {
+func TestAReplacementGetsTheVBucketsOfTheFailedNode(t *testing.T) {
 	w := clustertest.New(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 32, Replicas: 1})
 	before := w.Map()
 	_, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{"n2"}})
@@ -78,8 +76,8 @@ func TestANodeThatReplacesAFailedOneGetsItsPart(t *testing.T) {
 	requireSameRoles(t, before, w.Map())
 }
 
-// Where vbuckets differ in size, nodes that have as many of them have about as much data.
-func TestThePlanKnowsWhatVBucketsHold(t *testing.T) {
+// Nodes with the same number of vbuckets get about the same amount of data.
+func TestThePlanBalancesVBucketsOfDifferentSizes(t *testing.T) {
 	w := clustertest.New(t, 3, 2, rebalance.BucketConfig{Name: "orders", VBuckets: 24})
 	before := w.Map()
 	large := map[uint16]bool{} // all on one node
@@ -89,7 +87,7 @@ func TestThePlanKnowsWhatVBucketsHold(t *testing.T) {
 		}
 	}
 	documents := map[uint16]int{}
-	for i := 0; len(documents) < 24 || documents[documentsLeast(documents, large)] < 20; i++ {
+	for i := 0; len(documents) < 24 || documents[emptiestOf(documents, large)] < 20; i++ {
 		key := fmt.Sprint("key ", i)
 		if vb := w.VB(key); large[vb] && documents[vb] < 20 || documents[vb] == 0 {
 			require.NoError(t, w.Set(key, "value"))
@@ -111,8 +109,8 @@ func TestThePlanKnowsWhatVBucketsHold(t *testing.T) {
 	requireSameRoles(t, plan.Buckets[0].Target, w.Map())
 }
 
-// documentsLeast is the large vbucket with the fewest documents.
-func documentsLeast(documents map[uint16]int, large map[uint16]bool) (least uint16) {
+// emptiestOf returns the large vbucket with the fewest documents.
+func emptiestOf(documents map[uint16]int, large map[uint16]bool) (least uint16) {
 	first := true
 	for vb := range large {
 		if first || documents[vb] < documents[least] {
@@ -122,8 +120,8 @@ func documentsLeast(documents map[uint16]int, large map[uint16]bool) (least uint
 	return least
 }
 
-// What is remembered saves moves; what cannot be read costs nothing else.
-func TestPastMapsThatCannotBeReadAreDoneWithout(t *testing.T) {
+// Past maps only save moves, so a rebalance can do without them.
+func TestUnreadablePastMapsAreIgnored(t *testing.T) {
 	s := store.NewMemory()
 	t.Cleanup(func() { require.NoError(t, s.Close()) })
 	w := clustertest.New(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1},

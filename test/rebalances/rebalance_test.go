@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-func TestRebalanceOntoANewNode(t *testing.T) {
+func TestARebalanceSpreadsTheBucketOntoANewNode(t *testing.T) {
 	w := clustertest.New(t, 4, 3, clustertest.Orders)
 	written := w.Write(200, "first ")
 	w.RequireDocuments(written)
@@ -31,7 +31,7 @@ func TestRebalanceOntoANewNode(t *testing.T) {
 	w.RequireClean()
 }
 
-// No acknowledged write is lost, whatever the nodes that come and go, and nothing is left on those that go.
+// No acknowledged write is lost, whichever nodes join and leave.
 func TestNoWriteIsLostWhileNodesComeAndGo(t *testing.T) {
 	long.Only(t)
 	for name, test := range map[string]struct {
@@ -102,8 +102,8 @@ func TestProgressNeverFallsAndEndsWithTheRun(t *testing.T) {
 	require.NoError(t, run.Stop(w.Ctx), "it has ended already")
 }
 
-// A rebalance is stopped after each number of moves; it ends in time, the janitor repairs, and another one goes on.
-func TestStopAtAnyPoint(t *testing.T) {
+// A rebalance is stopped after different numbers of moves. It ends in time, the janitor repairs the bucket, and the next rebalance completes.
+func TestARebalanceThatIsStoppedAtAnyPointCanBeRepeated(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	for _, moves := range []int{0, 1, 3} {
@@ -138,8 +138,7 @@ func TestStopAtAnyPoint(t *testing.T) {
 	}
 }
 
-// Buckets are rebalanced one after another, in the order asked for.
-func TestSeveralBuckets(t *testing.T) {
+func TestBucketsAreRebalancedInTheRequestedOrder(t *testing.T) {
 	long.Only(t)
 	w := clustertest.New(t, 4, 3, clustertest.Orders)
 	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, rebalance.BucketConfig{Name: "invoices", VBuckets: 8, Replicas: 1}))

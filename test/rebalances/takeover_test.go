@@ -20,7 +20,7 @@ import (
 // A connection breaks at one of a takeover's messages, under writes. Every vbucket is served again, by one node, and no
 // write that was acknowledged is lost: so none was acknowledged by two. It runs in virtual time, because on a busy machine the
 // nodes would count as frozen.
-func TestHistory_18_AtEachMessage(t *testing.T) {
+func TestHistory_18_ATakeoverThatBreaksAtAnyMessageLosesNoWrite(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	const pending, isActive = byte(mcbp.VBucketPending), byte(mcbp.VBucketActive)
@@ -96,8 +96,8 @@ func TestHistory_18_AtEachMessage(t *testing.T) {
 	}
 }
 
-// Whoever asks the destination before the takeover is told at once that it is not the active; and nobody hangs.
-func TestHistory_19_Clients(t *testing.T) {
+// A client that asks the destination before the takeover gets NOT_MY_VBUCKET at once.
+func TestHistory_19_ClientsOfTheNewCopyDoNotHangBeforeTheTakeover(t *testing.T) {
 	long.Only(t)
 	w := clustertest.New(t, 4, 3, rebalance.BucketConfig{Name: "orders", VBuckets: 32, Replicas: 1})
 	w.Write(200, "first ")

@@ -47,7 +47,7 @@ func TestADamagedCopyIsReplacedByAnother(t *testing.T) {
 }
 
 // Without another copy, the vbucket is reported and left alone. An empty one would look as if nothing had been there.
-func TestADamagedCopyThatIsTheOnlyOneIsReported(t *testing.T) {
+func TestADamagedCopyWithoutReplicasIsReported(t *testing.T) {
 	w, written, key := damageOne(t, 0)
 	vb := w.VB(key)
 	for of := range written {

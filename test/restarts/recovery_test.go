@@ -24,7 +24,7 @@ func TestEnginesThatAreRestartedServeAgainByThemselves(t *testing.T) {
 	}
 }
 
-func TestTheRebalanceAfterARestartedEngineWorks(t *testing.T) {
+func TestARebalanceSucceedsAfterAnEngineRestartedDuringTheLastOne(t *testing.T) {
 	w := clustertest.NewWith(t, 4, 3, clustertest.Orders, clustertest.LikeRealEngines(t))
 	written := w.Write(200, "value of ")
 	require.NoError(t, w.Cluster.AddNode(w.Ctx, w.Node("n3")))

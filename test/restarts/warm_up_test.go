@@ -74,7 +74,7 @@ func TestARebalanceWaitsWhileAWarmUpMakesProgress(t *testing.T) {
 	}
 }
 
-func TestARebalanceDoesNotWaitForEveryWarmUp(t *testing.T) {
+func TestARebalanceTimesOutIfAWarmUpHangsOrExceedsTheLimit(t *testing.T) {
 	t.Parallel()
 	for name, test := range map[string]struct {
 		rate         int64
@@ -107,7 +107,7 @@ func TestAddBackWaitsWhileAWarmUpMakesProgress(t *testing.T) {
 	})
 }
 
-func TestTheStatusSaysHowFarARestartedNodeIs(t *testing.T) {
+func TestTheStatusShowsTheProgressOfAWarmUp(t *testing.T) {
 	clustertest.InVirtualTime(t, func(t *testing.T) {
 		w, _ := slowToLoad(t, true)
 		require.NoError(t, w.Nodes["n1"].Restart())

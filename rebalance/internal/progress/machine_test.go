@@ -321,7 +321,7 @@ func TestWhatCopiesNeed(t *testing.T) {
 }
 
 // A rebalance is stuck when nothing has advanced for the threshold, and until something does.
-func TestHistory_30(t *testing.T) {
+func TestHistory_30_ARebalanceWithoutProgressIsReportedAsStuck(t *testing.T) {
 	const threshold = 30 * time.Minute
 	begin := func() *diary {
 		a := newDiary(threshold)

@@ -229,7 +229,7 @@ func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 
 // After an interrupted move, the map and the states of the copies are from different times. Whatever they are: in the end exactly one
 // copy is active, no acknowledged write is lost, the chain is as long as before, and another run changes nothing.
-func TestHistory_22(t *testing.T) {
+func TestHistory_22_TheJanitorRepairsEveryInterruptedMove(t *testing.T) {
 	t.Parallel()
 	var candidates []modelCopy
 	for i, c := range modelCopies() {
