@@ -134,7 +134,7 @@ func (c *Cluster) PromoteKept(ctx context.Context, bucket string, request KeptPr
 //
 // The edit remains in effect until the node's entry in [Config.Nodes] changes. To change several nodes together, use [Cluster.EditNodes].
 func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.EditNode(ctx, name, deep.Copy(edit)) })
+	return c.EditNodes(ctx, map[string]NodeEdit{name: edit})
 }
 
 // EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or none. This lets nodes swap addresses; the manager

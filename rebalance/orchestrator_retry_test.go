@@ -446,7 +446,7 @@ func TestARebalanceThatCouldNotBeResumedIsForgotten(t *testing.T) {
 		changed := make(chan struct{})
 		ended := make(chan error, 1)
 		go func() {
-			ended <- i.cluster.control.Exclusively(t.Context(), "change something", func(context.Context) error {
+			ended <- i.cluster.control.Exclusively(t.Context(), func(context.Context) error {
 				<-changed
 				return nil
 			})

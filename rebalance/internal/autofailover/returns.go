@@ -31,7 +31,7 @@ func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, w
 			return err
 		}
 		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for it, so that attempts never overlap.
-		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), "add back "+name, func(running context.Context) error {
+		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(running context.Context) error {
 			running, cancel := context.WithCancel(running)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()

@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/progress"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -64,7 +65,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		return status, err
 	}
 	if len(reports) > 0 {
-		status.LastReport = summaryOf(reports[0])
+		status.LastReport = new(progress.WithoutMoves(reports[0]))
 	}
 	docs, err := in.Buckets.List(ctx)
 	if err != nil {
@@ -174,17 +175,6 @@ func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, now orches
 	}
 	n, known := in.Outlook.Moves(ctx, doc, nodes)
 	return n, !known
-}
-
-// summaryOf returns the report without its list of vbuckets.
-func summaryOf(r cluster.Report) *cluster.Report {
-	buckets := r.Buckets
-	r.Buckets = make([]cluster.BucketReport, len(buckets))
-	for i, b := range buckets {
-		b.VBuckets, b.Omitted = nil, len(b.VBuckets)+b.Omitted
-		r.Buckets[i] = b
-	}
-	return &r
 }
 
 func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketStatus {

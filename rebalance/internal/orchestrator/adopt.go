@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
 	"strings"
@@ -23,15 +22,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// restoring rebuilds a bucket's entry in the store from the state of its nodes.
-type restoring struct {
+// adoption rebuilds a bucket's entry in the store from the state of its nodes.
+type adoption struct {
 	*Control
-	log     *slog.Logger
 	bucket  string
 	without []string
 	// disaster means that the nodes in without may have run the cluster since the store was written.
 	disaster bool
-	// newest is the newest map, and from the node that has it.
+	// newest is the newest map on any node, and from is that node.
 	newest publish.Published
 	from   string
 	// holders are the nodes that have a map of the same bucket from the same store.
@@ -40,11 +38,11 @@ type restoring struct {
 
 // Adopt implements Cluster.Adopt. without are nodes that are gone for good.
 func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
-	a := &restoring{Control: c, log: c.Log.With("part", "orchestrator"), bucket: bucket, without: without, disaster: disaster}
-	return c.Exclusively(ctx, "adopt "+bucket, a.run)
+	a := &adoption{Control: c, bucket: bucket, without: without, disaster: disaster}
+	return c.Exclusively(ctx, a.run)
 }
 
-func (a *restoring) run(ctx context.Context) error {
+func (a *adoption) run(ctx context.Context) error {
 	a.Engines.TakeOverAgents(ctx, lists.Exclude(settings.NamesOf(a.Members.WithAgents()), a.without...))
 	if err := a.find(ctx); err != nil {
 		return err
@@ -72,7 +70,7 @@ func (a *restoring) run(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := a.keep(ctx, doc); err != nil {
+	if err := a.save(ctx, doc); err != nil {
 		return err
 	}
 	if err := a.Buckets.Confirm(ctx, a.bucket); err != nil {
@@ -87,8 +85,8 @@ func (a *restoring) run(ctx context.Context) error {
 	return a.Workers.Start(ctx, a.bucket, doc.Servers)
 }
 
-// find looks for the newest map.
-func (a *restoring) find(ctx context.Context) error {
+// find asks the nodes for their maps, and picks the newest.
+func (a *adoption) find(ctx context.Context) error {
 	copied, err := a.Buckets.Copied(ctx)
 	if err != nil {
 		return err
@@ -116,15 +114,16 @@ func (a *restoring) find(ctx context.Context) error {
 	return nil
 }
 
-// document returns the map as the store keeps it.
-func (a *restoring) document(ctx context.Context) (doc store.BucketDoc, err error) {
+// document converts the newest map into a document for the store.
+func (a *adoption) document(ctx context.Context) (doc store.BucketDoc, err error) {
 	if a.from == "" {
 		return a.fromCopies(ctx)
 	}
 	return a.newest.Document(func(addr string) (string, error) {
 		i := slices.IndexFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr == addr })
 		if i < 0 {
-			return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration, or run %s", a.bucket, addr, advice.UnknownAddr(addr).Command)
+			return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration, or run %s",
+				a.bucket, addr, advice.UnknownAddr(addr).Command)
 		}
 		return a.Members.All()[i].Name, nil
 	})
@@ -132,7 +131,7 @@ func (a *restoring) document(ctx context.Context) (doc store.BucketDoc, err erro
 
 // fromCopies corrects the store's own map from the active copies. It is used when all engines have restarted and lost their maps.
 // An engine still has the chain of each vbucket that it is active for.
-func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err error) {
+func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err error) {
 	doc, err = a.Buckets.Get(ctx, a.bucket)
 	if errors.Is(err, store.ErrNotFound) {
 		return doc, fmt.Errorf("bucket %q: %w", a.bucket, cluster.ErrNoPublishedMap)
@@ -142,7 +141,7 @@ func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err er
 	}
 	members := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
 	answers, err := engineconn.OnNodes(members, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
-		if a.disaster { // no manager has been there to load the bucket from disk
+		if a.disaster { // without a manager, nothing has loaded the bucket from disk
 			if err := a.Creator.LoadAgain(ctx, a.bucket, node); err != nil {
 				return nil, err
 			}
@@ -188,9 +187,9 @@ func (a *restoring) fromCopies(ctx context.Context) (doc store.BucketDoc, err er
 	return doc, nil
 }
 
-// configure stores the settings with which the bucket runs on the nodes that have its map. The store's may be from before an edit, or of an
+// configure stores the settings that the bucket has on the nodes with its map. The stored settings may predate an edit, or belong to an
 // earlier bucket with this name, whose directory a restarted engine would open. Settings that only the manager uses stay as they are.
-func (a *restoring) configure(ctx context.Context) error {
+func (a *adoption) configure(ctx context.Context) error {
 	stored, err := a.Creator.Stored(ctx, a.bucket)
 	known := err == nil
 	if a.from == "" || !known && !errors.Is(err, store.ErrNotFound) {
@@ -236,8 +235,8 @@ func (a *restoring) configure(ctx context.Context) error {
 	return a.Creator.Save(ctx, stored)
 }
 
-// keep stores the document with a higher epoch, which fences out operations on the old one.
-func (a *restoring) keep(ctx context.Context, doc store.BucketDoc) error {
+// save stores the document with a higher epoch, which fences out operations on the old one.
+func (a *adoption) save(ctx context.Context, doc store.BucketDoc) error {
 	epoch, err := a.Buckets.NextEpoch(ctx)
 	if err != nil {
 		return err

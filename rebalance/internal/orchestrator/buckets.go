@@ -121,13 +121,13 @@ func (c *Control) CreateBucket(ctx context.Context, config cluster.BucketConfig)
 	if err != nil {
 		return err
 	}
-	err = c.createBucket(ctx, config)
-	if err == nil {
-		limits, _ := c.BucketLimits(ctx, config.Name)
-		c.logLimits(config.Name, limits)
-		c.Events.Publish(cluster.BucketCreated{Bucket: config.Name, At: time.Now()})
+	if err := c.createBucket(ctx, config); err != nil {
+		return err
 	}
-	return err
+	limits, _ := c.BucketLimits(ctx, config.Name)
+	c.logLimits(config.Name, limits)
+	c.Events.Publish(cluster.BucketCreated{Bucket: config.Name, At: time.Now()})
+	return nil
 }
 
 // EditBucket implements Cluster.EditBucket.
@@ -179,12 +179,12 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 			return struct{}{}, c.Creator.SetQuota(ctx, bucket, node)
 		})
 		var failed *cluster.NodesError
-		if errors.As(err, &failed) { // the watcher sets it later
+		if errors.As(err, &failed) { // the watcher sets the quota when these nodes return
 			for _, node := range failed.Failed {
 				change.Waiting = append(change.Waiting, node.Node)
 				c.Creator.PushQuota(bucket, node.Node)
 			}
-			c.Log.With("part", "orchestrator", "bucket", bucket).Warn("quota_not_set", "err", err)
+			c.log.With("bucket", bucket).Warn("quota_not_set", "err", err)
 		}
 	}
 	if edit.Replicas != nil {
@@ -241,8 +241,8 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (war
 	return warnings, nil
 }
 
-// Some bucket settings are allowed although clients or KV engines don't fully support them. Users are told so when they choose
-// them, and the status shows it for as long as it applies.
+// Some bucket settings are allowed although clients or KV engines don't fully support them. Users get a warning when they choose
+// such a setting, and the status repeats it for as long as it applies.
 
 // hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
 const hashedVBuckets = 1 << 15
@@ -272,7 +272,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 	}
 	limits := c.LimitsOf(doc)
 	config, err := c.Creator.Config(ctx, bucket)
-	if config.Kind == cluster.Ephemeral { // its creator may not have asked for that, if the engines had the bucket already
+	if config.Kind == cluster.Ephemeral { // the user may not have asked for that, if the engines already had the bucket
 		limits = append(limits, "it is ephemeral: a vbucket loses its documents if the engines with its copies all stop, even cleanly")
 	} else if err != nil && !errors.Is(err, store.ErrNotFound) {
 		return nil, err
@@ -289,7 +289,7 @@ func (c *Control) LimitsOf(doc store.BucketDoc) []string {
 // logLimits logs a bucket's limits as warnings.
 func (c *Control) logLimits(bucket string, limits []string) {
 	for _, limit := range limits {
-		c.Log.With("part", "orchestrator", "bucket", bucket).Warn("bucket_limited", "limit", limit)
+		c.log.With("bucket", bucket).Warn("bucket_limited", "limit", limit)
 	}
 }
 
@@ -312,11 +312,7 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	if !confirmed {
 		return change, &cluster.DocumentsLostError{Bucket: e.bucket, Deleted: e.deletes, Documents: documents, Uncounted: uncounted}
 	}
-	what := "flush "
-	if e.deletes {
-		what = "delete "
-	}
-	if err := e.Exclusively(ctx, what+e.bucket, e.erase); err != nil {
+	if err := e.Exclusively(ctx, e.erase); err != nil {
 		return change, err
 	}
 	if !e.deletes { // the replicas are empty, and have no streams yet; the status shows what cannot be repaired
@@ -353,7 +349,7 @@ func (e *erasure) count(ctx context.Context) (documents uint64, uncounted int) {
 	return documents, uncounted
 }
 
-// erase does the work. Nothing else may run meanwhile.
+// erase flushes or deletes the bucket. Nothing else may run meanwhile.
 func (e *erasure) erase(ctx context.Context) error {
 	if err := e.Guard.Pass(ctx, nodes.Erase, e.bucket, ""); err != nil {
 		return err
@@ -371,8 +367,8 @@ func (e *erasure) erase(ctx context.Context) error {
 	}
 	_, err = engineconn.OnNodes(members, "stopping", func(node string) (struct{}, error) { // this also stops all replications
 		err := e.Workers.StopOn(ctx, e.bucket, node)
-		if _, beside := e.Members.AgentOf(node); beside && ctx.Err() == nil {
-			err = nil // the eraser repeats the request, and leaves the node's copies alone until that succeeds
+		if _, hasAgent := e.Members.AgentOf(node); hasAgent && ctx.Err() == nil {
+			err = nil // the eraser repeats the request, and doesn't touch the node's copies until that succeeds
 		}
 		return struct{}{}, err
 	})
@@ -382,7 +378,7 @@ func (e *erasure) erase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	log := e.Log.With("part", "orchestrator", "bucket", e.bucket)
+	log := e.log.With("bucket", e.bucket)
 	if err := e.Janitor.Repairer.Forget(ctx, e.bucket); err != nil {
 		log.Warn("losses_not_forgotten", "err", err)
 	}

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWhatABucketCannotDo(t *testing.T) {
+func TestUnusualBucketSettingsComeWithWarnings(t *testing.T) {
 	const (
 		apart  = "JVM clients (Java, Kotlin, Scala) and other clients won't find each other's documents: "
 		strict = "n1, n2: durable writes to vbuckets with 3 replicas are refused until the KV engine is restarted"

@@ -11,10 +11,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// A rebalance ends in up to four steps: ended takes the report, the nodes are failed over or removed if that was asked for, finish saves
-// the report, and tellEnd announces it. Only then can anything else start.
+// A rebalance ends in up to four steps: ended receives the report; nodes are failed over or removed, if the request says so; finish saves
+// the report; and announceEnd announces it. Only then can anything else start.
 
-// endStep is the next of these steps, after work outside the mailbox.
+// endStep is the message that continues with the next of these steps, after work outside the mailbox.
 type endStep struct {
 	step   func(c *actors.Context, report cluster.Report)
 	report cluster.Report
@@ -25,7 +25,7 @@ func (o *orchestrator) ended(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID || o.run.over {
 		return
 	}
-	switch request := o.run.request; {
+	switch request := o.run.order; {
 	case report.Outcome != cluster.Complete:
 		o.finish(c, report)
 	case len(request.Graceful) > 0:
@@ -44,7 +44,7 @@ func (o *orchestrator) ended(c *actors.Context, report cluster.Report) {
 // beginFailover starts the failover at the end of a graceful failover's rebalance, unless that was stopped in the meantime. The end of the
 // failover is an operationEnded, and leads to finish.
 func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
-	id := o.callers.nobody()
+	id := o.callers.newID()
 	effects, ok := o.machine.failoverAfter(id, report.ID)
 	if !ok {
 		report.Outcome, report.Err = cluster.Stopped, cluster.ErrStopped
@@ -53,17 +53,17 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 		return
 	}
 	o.run.over, o.run.report = true, report
-	o.callers.failover(id, failoverCall{request: cluster.FailoverRequest{Nodes: o.run.request.Graceful, Who: report.Who, Reason: report.Reason}})
+	o.callers.operations[id] = o.failoverCall(cluster.FailoverRequest{Nodes: o.run.order.Graceful, Who: report.Who, Reason: report.Reason}, nil)
 	o.perform(c, effects)
 }
 
-// removeLimit is the timeout for removing a node, which includes telling it to forget the cluster.
-const removeLimit = 20 * time.Second
+// removeTimeout is the timeout for removing a node, which includes removing the cluster's identity from its engine.
+const removeTimeout = 20 * time.Second
 
 // removeNodes removes as many of the nodes as it can.
 func (o *orchestrator) removeNodes(ctx context.Context, nodes []string) {
 	for _, name := range nodes {
-		_, err := workercmd.WithTimeout(ctx, removeLimit, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
+		_, err := workercmd.WithTimeout(ctx, removeTimeout, func(ctx context.Context) (struct{}, error) { return struct{}{}, o.removeNode(ctx, name) })
 		if err != nil && !errors.Is(err, cluster.ErrUnknownNode) {
 			o.log.Warn("node_not_removed", "node", name, "err", err)
 		}
@@ -80,18 +80,18 @@ func (o *orchestrator) finish(c *actors.Context, report cluster.Report) {
 		progress.FinishReport(&report)
 	}
 	if report.Outcome == cluster.Failed || report.Outcome == cluster.Stopped && !o.Resumes() {
-		o.tellEnd(c, report)
+		o.announceEnd(c, report)
 		o.records.save(report, func() {})
 		return
 	}
 	o.run.over = true
 	self := c.Self()
-	o.records.save(report, func() { self.Send(endStep{o.tellEnd, report}) })
+	o.records.save(report, func() { self.Send(endStep{o.announceEnd, report}) })
 }
 
-// tellEnd announces the report before anything else starts: in the snapshot, as an event, on the rebalance's handle and in
+// announceEnd announces the report before anything else starts: in the snapshot, as an event, on the rebalance's handle and in
 // the log. The report can be read before the state is idle, and callers of Wait find it in the event log and the metrics.
-func (o *orchestrator) tellEnd(c *actors.Context, report cluster.Report) {
+func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
@@ -99,11 +99,11 @@ func (o *orchestrator) tellEnd(c *actors.Context, report cluster.Report) {
 	o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	o.run.state.End(&report)
 	o.logEnd(report)
-	request := o.run.request
+	request := o.run.order
 	o.run = nil
 	o.perform(c, o.machine.ended(report.ID, report.Outcome))
 	if !request.Automatic() { // automatic rebalances have their own retries
-		o.retries.ended(c, request, report)
+		o.considerRetry(c, request, report)
 	}
 }
 

@@ -32,7 +32,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 		}
 	}
 	if _, known := c.Members.Get(node.Name); !known {
-		if err := catalog.CheckNewName(node.Name); err != nil { // before its engine is told that it is ours
+		if err := catalog.CheckNewName(node.Name); err != nil { // before the engine is marked as this cluster's
 			return err
 		}
 		if err := c.Engines.CheckNew(ctx, node, c.checkAdded); err != nil {
@@ -62,7 +62,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 		return err
 	}
 	if added {
-		c.Log.With("part", "orchestrator").Info("node_added", "node", node.Name, "addr", node.Addr)
+		c.log.Info("node_added", "node", node.Name, "addr", node.Addr)
 		if len(c.Engines.StandaloneBuckets(node.Name)) > 0 { // if the janitor cannot run now, it does later
 			_, _ = c.repair(ctx, janitor.ReasonDemand)
 		}
@@ -72,9 +72,7 @@ func (c *Control) AddNode(ctx context.Context, node cluster.Node) error {
 
 // RemoveNode implements Cluster.RemoveNode.
 func (c *Control) RemoveNode(ctx context.Context, name string) error {
-	return c.Exclusively(ctx, "remove "+name, func(ctx context.Context) error {
-		return c.removeNode(ctx, name)
-	})
+	return c.Exclusively(ctx, func(ctx context.Context) error { return c.removeNode(ctx, name) })
 }
 
 // warmUpInterval is the time between two attempts to add back a node that is loading its buckets.
@@ -87,8 +85,8 @@ func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.M
 		return err
 	}
 	return c.Warmups.Await(ctx, name, buckets, func(loading context.Context) error {
-		for { // the end of the wait doesn't interrupt an attempt
-			err := c.Exclusively(ctx, "add back "+name, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
+		for { // an attempt uses ctx, so that the warm-up's timeout doesn't interrupt it
+			err := c.Exclusively(ctx, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
 			// An engine that has just answered is not gone, even if the health check hasn't seen it yet.
 			gone := !errors.Is(err, mcbp.StatusTemporaryFailure) &&
 				slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
@@ -135,7 +133,7 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 	if err != nil || !returns {
 		return err
 	}
-	c.Log.With("part", "orchestrator").Info("node_added_back", "node", name)
+	c.log.Info("node_added_back", "node", name)
 	// If its failover was refused for some vbuckets of a bucket, the node is still one of the bucket's servers.
 	for _, doc := range docs {
 		if slices.Contains(doc.Servers, name) {
@@ -153,12 +151,16 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 	if err := c.Failovers.Check(ctx, request); err != nil { // check first, so that a refused failover stops nothing
 		return nil, err
 	}
-	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request: request})
+	return c.FailoverIf(ctx, request, nil)
 }
 
-// FailoverIf stops any running operation, calls confirm, and fails the nodes over unless confirm returns an error.
+// FailoverIf stops any running operation, calls confirm, and fails the nodes over unless confirm returns an error. confirm may be nil.
 func (c *Control) FailoverIf(ctx context.Context, request cluster.FailoverRequest, confirm failover.Confirm) (*cluster.FailoverReport, error) {
-	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), failoverCall{request, confirm})
+	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(request, confirm))
+}
+
+func (c *Control) failoverCall(request cluster.FailoverRequest, confirm failover.Confirm) operationCall {
+	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request, confirm) }}
 }
 
 // CheckFailover implements Cluster.CheckFailover.
@@ -182,28 +184,18 @@ func (c *Control) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 
 // Promote implements Cluster.Promote.
 func (c *Control) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	return c.Exclusively(ctx, fmt.Sprintf("promote %s for vb %d of %s", node, vb, bucket), func(ctx context.Context) error {
-		return c.Janitor.Promote(ctx, bucket, vb, node)
-	})
+	return c.Exclusively(ctx, func(ctx context.Context) error { return c.Janitor.Promote(ctx, bucket, vb, node) })
 }
 
 // PromoteKept implements Cluster.PromoteKept.
 func (c *Control) PromoteKept(ctx context.Context, bucket string, request cluster.KeptPromotion) (cluster.Divergence, error) {
-	promoted := make(chan cluster.Divergence, 1) // the work goes on if ctx ends
-	err := c.Exclusively(ctx, fmt.Sprintf("promote the kept copies of %s on %s", bucket, request.Node), func(ctx context.Context) error {
-		copies, err := c.Janitor.PromoteKept(ctx, bucket, request)
-		promoted <- copies
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	return <-promoted, nil
+	promote := func(ctx context.Context) (any, error) { return c.Janitor.PromoteKept(ctx, bucket, request) }
+	return actors.Call[cluster.Divergence](ctx, c.orchestrator(), operationCall{work: promote})
 }
 
 // removeNode removes a node from the cluster. No other operation may be running.
 func (c *Control) removeNode(ctx context.Context, name string) error {
-	if err := c.giveUpName(ctx, name); err != nil {
+	if err := c.dropDuplicateName(ctx, name); err != nil {
 		return err
 	}
 	docs, err := c.Buckets.List(ctx)
@@ -230,13 +222,13 @@ func (c *Control) removeNode(ctx context.Context, name string) error {
 	if err == nil {
 		c.Retirer.DismissAgents(ctx)
 		c.Engines.Forget(name)
-		c.Log.With("part", "orchestrator").Info("node_removed", "node", name)
+		c.log.Info("node_removed", "node", name)
 	}
 	return err
 }
 
-// giveUpName removes a node's name from all buckets if its KV engine is also a member under another name.
-func (c *Control) giveUpName(ctx context.Context, name string) error {
+// dropDuplicateName removes a node's name from all buckets if its KV engine is also a member under another name.
+func (c *Control) dropDuplicateName(ctx context.Context, name string) error {
 	var names *cluster.TwoNamesError
 	if !errors.As(c.Guard.Problem(nodes.Look, "", name), &names) {
 		return nil
@@ -268,11 +260,11 @@ func (c *Control) mergeNames(ctx context.Context, bucket, gone, stays string) er
 			}
 			return node
 		}
-		var servers []string
-		for _, server := range doc.Servers {
-			servers = lists.Union(servers, []string{rename(server)})
+		servers := slices.Clone(doc.Servers)
+		for i, server := range servers {
+			servers[i] = rename(server)
 		}
-		doc.Servers = servers
+		doc.Servers = lists.Union(servers)
 		for _, m := range []vbmap.Map{doc.Map, doc.Target} {
 			for vb, chain := range m {
 				if !chain.Contains(gone) {

@@ -3,7 +3,6 @@ package orchestrator
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -22,37 +21,39 @@ import (
 type orchestrator struct {
 	actors.Base
 	*Control
-	retries *retries
-	log     *slog.Logger
-
 	machine *orchestratorMachine
 	callers *callers
-	// janitorReport is the janitor's last report.
+	run     *runningRebalance
+
+	// janitorReport is the janitor's last report, and janitorTimer starts its next periodic run.
 	janitorReport cluster.JanitorReport
-
-	// janitorTimer starts the next periodic run of the janitor.
-	janitorTimer actors.Timer
-
-	run          *runningRebalance
+	janitorTimer  actors.Timer
+	// crashPending means that a run of the janitor is scheduled because a replication has crashed.
 	crashPending bool
-	// maintained is the last seen maintenance window, and maintenanceTimer identifies the current timer for its end. heldRetry is a retry that became due
-	// during the window.
-	maintained       *cluster.Maintenance
+
+	// retryAt is when the pending retry starts. heldRetry is a retry that became due during a maintenance window.
+	retry     *retryMachine
+	retryAt   time.Time
+	heldRetry *retryDue
+	// inherited is the ID of the rebalance that the previous manager left unfinished, until it has ended or was given up.
+	inherited string
+
+	// window is the open maintenance window, if any, and maintenanceTimer identifies the current timer for its end.
+	window           *cluster.Maintenance
 	maintenanceTimer int
-	heldRetry        *retryDue
 }
 
-// crashPause combines several crashes into one janitor run, for example when a node dies.
-const crashPause = 500 * time.Millisecond
+// crashDelay is how long the janitor's run after a crash is delayed, so that one run covers all the crashes caused by a dead node.
+const crashDelay = 500 * time.Millisecond
 
 // Name is the name of the process.
 const Name = "orchestrator"
 
-// The messages of the orchestrator. It also takes a [janitor.Request], which runs when nothing else does.
+// The messages of the orchestrator. It also takes an [operationCall], a [controlCall], and a [janitor.Request], which runs when nothing else does.
 type (
 	startCall struct {
-		run     *Run
-		request rebalancer.Order
+		run   *Run
+		order rebalancer.Order
 	}
 	stateCall struct{}
 	// pendingRetryCall returns the *[cluster.PendingRetry], cancelRetryCall cancels it.
@@ -61,21 +62,19 @@ type (
 	// idleCall fails if an operation is running, and names that operation.
 	idleCall    struct{}
 	stopOverdue struct{ run string }
-	// orderRecorded means that an order to a rebalance was recorded for the next manager, or that this failed with err. Without a
-	// command, it is an order to stop.
-	orderRecorded struct {
-		from    actors.From
-		run     string
-		command rebalancer.Command
-		err     error
+	// commandRecorded means that a command to a rebalance was recorded for the next manager, or that this failed with err.
+	commandRecorded struct {
+		from actors.From
+		call controlCall
+		err  error
 	}
 	// throttleChanged means that the cluster has a new throttle.
 	throttleChanged struct{}
 	// replicationChanged is an event of a replication of any bucket.
 	replicationChanged struct{ event dcp.Event }
 	janitorTick        struct{}
-	// settingsChanged means that the settings have changed.
-	settingsChanged     struct{}
+	settingsChanged    struct{}
+	// replicationsCrashed is sent crashDelay after a crash.
 	replicationsCrashed struct{}
 	// maintenanceChanged means that a maintenance window was opened, changed or closed. maintenanceDue means that it may have expired.
 	maintenanceChanged struct{}
@@ -92,7 +91,6 @@ func (o *orchestrator) Init(c *actors.Context) error {
 		}
 		return nil
 	})
-	o.machine, o.callers = newOrchestratorMachine(), newCallers(o.Failovers)
 	docs, err := o.Buckets.List(c.Ctx())
 	if err != nil {
 		return err
@@ -109,29 +107,27 @@ func (o *orchestrator) Init(c *actors.Context) error {
 			return err
 		}
 	}
-	cluster, _, err := o.Members.Read(c.Ctx())
+	stored, _, err := o.Members.Read(c.Ctx())
 	if err != nil {
 		return err
 	}
-	if cluster.Failover != nil {
-		o.resumeFailover(c, *cluster.Failover)
+	if stored.Failover != nil { // an earlier orchestrator did not complete it
+		o.log.Warn("failover_resumed", "nodes", stored.Failover.Nodes)
+		o.requestOperation(c, o.callers.newID(), o.failoverCall(*stored.Failover, nil))
 	}
 	o.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationChanged{e} })
 	o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
-	o.maintain(c)
+	o.updateMaintenance(c)
 	reason := reasonStart
 	switch {
-	case o.maintained != nil && interrupted:
+	case o.window != nil && interrupted:
 		reason = reasonInterrupted
-	case o.maintained != nil:
+	case o.window != nil:
 		reason = janitor.ReasonResume
 	}
 	o.perform(c, o.machine.wantJanitor(0, reason)) // even without buckets: it asks the nodes which cluster they belong to
 	if next != nil {
-		if next.Throttle != nil {
-			o.Throttle.Store(next.Throttle)
-		}
-		o.retries.resume(c, left, next)
+		o.resume(c, left, next)
 	}
 	return nil
 }
@@ -139,63 +135,27 @@ func (o *orchestrator) Init(c *actors.Context) error {
 func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
 	case startCall:
-		o.start(c, from, m)
-	case stopCall:
-		if o.Resumes() {
-			c.Go(func(ctx context.Context) any {
-				return orderRecorded{from, m.run, nil, o.records.order(ctx, m.run, func(next *unfinished) { next.Stopping = true })}
-			})
-			break
-		}
-		o.perform(c, o.machine.stop(o.callers.add(from), m.run))
+		o.start(c, o.callers.add(from), &runningRebalance{Run: m.run, order: m.order})
 	case controlCall:
-		if pause, ok := m.command.(rebalancer.PauseMoves); ok && o.Resumes() {
-			c.Go(func(ctx context.Context) any {
-				return orderRecorded{from, m.run, pause, o.records.order(ctx, m.run, func(next *unfinished) { next.Paused = pause.Paused })}
-			})
-			break
-		}
-		o.perform(c, o.machine.control(o.callers.add(from), m.run, m.command))
+		o.recordControl(c, from, m)
 	case throttleChanged:
-		o.log.Info("throttle_changed", "moves_per_node", o.Throttle.Load().MovesPerNode,
-			"bytes_per_second", o.Throttle.Load().BytesPerSecond)
-		if o.run != nil && o.run.pid != nil {
-			c.Send(o.run.pid, rebalancer.ThrottleChanged{})
-		}
-		if o.run == nil || !o.Resumes() {
-			from.Reply(nil)
-			break
-		}
-		run, throttle := o.run.id, o.Settings.Load().Commanded(o.Throttle.Load())
-		c.Go(func(ctx context.Context) any {
-			if err := o.records.order(ctx, run, func(next *unfinished) { next.Throttle = throttle }); err != nil {
-				o.log.Info("throttle_not_recorded", "rebalance_id", run, "err", err) // the rebalance has ended, or has only just begun
-			}
-			from.Reply(nil)
-			return nil
-		})
+		o.throttleChanged(c, from)
 	case settingsChanged:
 		o.janitorTimer.Stop()
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
-		o.retries.configure(c, o.Settings.Load().Retry)
+		o.performRetry(c, o.retry.configure(o.Settings.Load().Retry))
 		from.Reply(nil)
 	case janitor.Request:
 		o.perform(c, o.machine.wantJanitor(o.callers.add(from), m.Reason, m.Buckets...))
-	case failoverCall:
-		id := o.callers.add(from)
-		o.callers.failover(id, m)
-		o.perform(c, o.machine.failover(id))
-	case changeCall:
-		id := o.callers.add(from)
-		o.callers.change(id, m.change)
-		o.perform(c, o.machine.change(id))
+	case operationCall:
+		o.requestOperation(c, o.callers.add(from), m)
 	case pendingRetryCall:
-		from.Reply(o.retries.pending(c))
+		from.Reply(o.pendingRetry(c))
 	case maintenanceChanged:
-		o.maintain(c)
+		o.updateMaintenance(c)
 		from.Reply(nil)
 	case cancelRetryCall:
-		o.retries.cancel(c)
+		o.performRetry(c, o.retry.cancel())
 		from.Reply(nil)
 	case stateCall:
 		from.Reply(o.machine.state)
@@ -207,37 +167,76 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	return nil
 }
 
-func (o *orchestrator) start(c *actors.Context, from actors.From, m startCall) {
-	effects, accepted := o.machine.start(o.callers.add(from), m.run.id)
+// start starts a rebalance, which cancels a pending retry. It returns false if another operation is running.
+func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalance) bool {
+	effects, accepted := o.machine.start(caller, run.id)
 	if accepted {
-		o.take(c, &runningRebalance{Run: m.run, request: m.request})
+		run.started, run.state.Keep = c.Clock().Now(), run.order.Keep
+		run.origin = cluster.Origin{Who: run.order.Who, Reason: run.order.Reason}
+		if run.order.Plan != nil {
+			run.state.Keep = planner.NodeNames(run.order.Plan)
+		}
+		o.run = run
+		o.performRetry(c, o.retry.started(run.id))
 	}
 	o.perform(c, effects)
+	return accepted
 }
 
-// retry starts a rebalance that no caller waits for, unless something else is running.
-func (o *orchestrator) retry(c *actors.Context, run *runningRebalance) {
-	effects, accepted := o.machine.start(o.callers.nobody(), run.id)
-	if !accepted {
-		o.retries.refused(c)
+// recordControl handles a command to a rebalance. If the next manager would continue the rebalance, a stop, pause or resume is first recorded for it.
+func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m controlCall) {
+	var record func(*unfinished)
+	switch command := m.command.(type) {
+	case nil:
+		record = func(u *unfinished) { u.Stopping = true }
+	case rebalancer.PauseMoves:
+		record = func(u *unfinished) { u.Paused = command.Paused }
+	}
+	if record == nil || !o.Resumes() {
+		o.control(c, from, m)
 		return
 	}
-	o.take(c, run)
-	o.perform(c, effects)
-	if run.request.Paused {
-		o.perform(c, o.machine.control(o.callers.nobody(), run.id, rebalancer.PauseMoves{Paused: true}))
+	c.Go(func(ctx context.Context) any {
+		return commandRecorded{from, m, o.records.recordCommand(ctx, m.run, record)}
+	})
+}
+
+func (o *orchestrator) control(c *actors.Context, from actors.From, m controlCall) {
+	if m.command == nil {
+		o.perform(c, o.machine.stop(o.callers.add(from), m.run))
+	} else {
+		o.perform(c, o.machine.control(o.callers.add(from), m.run, m.command))
 	}
 }
 
-// take makes an accepted rebalance the current one, and cancels a pending retry.
-func (o *orchestrator) take(c *actors.Context, run *runningRebalance) {
-	run.started, run.state.Keep = c.Clock().Now(), run.request.Keep
-	run.origin = cluster.Origin{Who: run.request.Who, Reason: run.request.Reason}
-	if run.request.Plan != nil {
-		run.state.Keep = planner.NodeNames(run.request.Plan)
+// throttleChanged passes a new throttle on to the running rebalance, and records it for the next manager.
+func (o *orchestrator) throttleChanged(c *actors.Context, from actors.From) {
+	throttle := o.Throttle.Load()
+	o.log.Info("throttle_changed", "moves_per_node", throttle.MovesPerNode, "bytes_per_second", throttle.BytesPerSecond)
+	if o.run != nil && o.run.pid != nil {
+		c.Send(o.run.pid, rebalancer.ThrottleChanged{})
 	}
-	o.run = run
-	o.retries.started(c, run.id)
+	if o.run == nil || !o.Resumes() {
+		from.Reply(nil)
+		return
+	}
+	run, commanded := o.run.id, o.Settings.Load().Commanded(throttle)
+	c.Go(func(ctx context.Context) any {
+		if err := o.records.recordCommand(ctx, run, func(u *unfinished) { u.Throttle = commanded }); err != nil {
+			o.log.Info("throttle_not_recorded", "rebalance_id", run, "err", err) // the rebalance has ended, or has only just begun
+		}
+		from.Reply(nil)
+		return nil
+	})
+}
+
+func (o *orchestrator) requestOperation(c *actors.Context, caller int, call operationCall) {
+	o.callers.operations[caller] = call
+	if len(call.failing) > 0 {
+		o.perform(c, o.machine.failover(caller))
+	} else {
+		o.perform(c, o.machine.change(caller))
+	}
 }
 
 func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
@@ -247,41 +246,37 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		c.Exit(m.PID, actors.Normal) // late commands expect a normal exit; see controlResult
 	case endStep:
 		m.step(c, m.report)
-	case orderRecorded:
+	case commandRecorded:
 		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) && !errors.Is(m.err, store.ErrConflict) { // otherwise the rebalance has ended
-			o.log.Warn("order_not_recorded", "rebalance_id", m.run, "err", m.err)
+			o.log.Warn("order_not_recorded", "rebalance_id", m.call.run, "err", m.err)
 		}
-		if m.command != nil {
-			o.perform(c, o.machine.control(o.callers.add(m.from), m.run, m.command))
-		} else {
-			o.perform(c, o.machine.stop(o.callers.add(m.from), m.run))
-		}
+		o.control(c, m.from, m.call)
 	case actors.Exit:
-		o.rebalancerDied(c, m)
+		if o.run != nil && !o.run.over && m.PID == o.run.pid {
+			o.rebalancerDied(c, m.Reason)
+		}
 	case actors.Response:
 		o.answered(c, m)
 	case operationEnded:
 		o.operationEnded(c, m)
 	case retryChecked:
-		if run := o.retries.checked(c, m); run != nil {
-			o.retry(c, run)
-		}
+		o.performRetry(c, o.retry.checked(m.check, m.err))
 	case retryDue:
-		if o.maintained != nil {
+		if o.window != nil {
 			o.heldRetry = &m
 			break
 		}
-		o.retries.due(c, m)
+		o.performRetry(c, o.retry.due(m.timer))
 	case maintenanceDue:
 		if m.timer == o.maintenanceTimer {
-			o.maintain(c)
+			o.updateMaintenance(c)
 		}
 	case stopOverdue:
 		o.perform(c, o.machine.stopOverdue(m.run))
 	case janitorTick:
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
 		o.perform(c, o.machine.wantJanitor(0, janitor.ReasonPeriodic))
-		if o.machine.moving() && o.failedOverIsUp() { // the attempt at its return may have failed
+		if o.machine.moving() && o.failedOverIsUp() { // the attempt to demote that node's copies when it returned may have failed
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
 	case replicationChanged:
@@ -291,7 +286,7 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 			c.Send(o.run.pid, m)
 		}
 		o.perform(c, o.machine.returned(m.Restarted))
-		if (o.maintained != nil || o.machine.moving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
+		if (o.window != nil || o.machine.moving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
 	case replicationsCrashed:
@@ -316,28 +311,28 @@ func (o *orchestrator) replicationChanged(c *actors.Context, event dcp.Event) {
 	case dcp.ReplicationCrashed, dcp.ReplicationGaveUp, dcp.StreamHeld:
 		if !o.crashPending {
 			o.crashPending = true
-			c.SendAfter(crashPause, replicationsCrashed{})
+			c.SendAfter(crashDelay, replicationsCrashed{})
 		}
 	}
 }
 
-// maintenanceCheck is how often to check whether a maintenance window has ended, because the host may have been suspended meanwhile.
-const maintenanceCheck = time.Minute
+// maintenanceInterval is how often to check whether a maintenance window has ended, because the host may have been suspended meanwhile.
+const maintenanceInterval = time.Minute
 
-// maintain handles the opening, change or end of a maintenance window.
-func (o *orchestrator) maintain(c *actors.Context) {
-	before, now := o.maintained, o.Maintenance.Now()
-	o.maintained = now
+// updateMaintenance handles the opening, change or end of a maintenance window.
+func (o *orchestrator) updateMaintenance(c *actors.Context) {
+	before, now := o.window, o.Maintenance.Now()
+	o.window = now
 	o.maintenanceTimer++
 	if now != nil {
-		c.SendAfter(min(time.Until(now.Until), maintenanceCheck), maintenanceDue{o.maintenanceTimer})
+		c.SendAfter(min(time.Until(now.Until), maintenanceInterval), maintenanceDue{o.maintenanceTimer})
 	}
 	switch {
 	case now == before:
 	case now != nil:
 		o.log.Warn("maintenance_started", "until", now.Until, "who", now.Who, "reason", now.Reason)
 		o.Events.Publish(cluster.MaintenanceStarted{Maintenance: *now})
-		o.perform(c, o.machine.maintain(true))
+		o.perform(c, o.machine.setMaintenance(true))
 	default:
 		o.log.Info("maintenance_ended")
 		c.Go(func(ctx context.Context) any {
@@ -347,28 +342,30 @@ func (o *orchestrator) maintain(c *actors.Context) {
 			return nil
 		})
 		o.Events.Publish(cluster.MaintenanceEnded{At: c.Clock().Now()})
-		o.perform(c, o.machine.maintain(false))
+		o.perform(c, o.machine.setMaintenance(false))
 		if o.heldRetry != nil {
-			o.retries.due(c, *o.heldRetry)
+			o.performRetry(c, o.retry.due(o.heldRetry.timer))
 			o.heldRetry = nil
 		}
 	}
 }
 
 func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) {
-	o.show() // publish the state before answering callers, who may ask for it next
+	o.publishState() // publish the state before answering callers, who may ask for it next
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case startRebalance:
 			o.startRebalance(c)
 		case stopRebalance:
 			o.log.Info("rebalance_stopping", "rebalance_id", e.Run)
-			o.run.stopped = o.stopCause()
+			if next, waits := o.callers.operations[o.machine.waiting.ID]; waits {
+				o.run.stopped = &cluster.StoppedByFailover{Nodes: next.failing}
+			}
 			c.Send(o.run.pid, rebalancer.Stop{})
 			c.SendAfter(o.Limits.Stop, stopOverdue{e.Run})
 		case controlRebalance:
 			o.log.Info("rebalance_steered", "rebalance_id", o.run.id, "order", e.Command.String())
-			c.Request(o.run.pid, controlBackstop, e.Command, controlTag{e.ID})
+			c.Request(o.run.pid, controlBackstop, e.Command, e)
 		case killRebalance:
 			c.Exit(o.run.pid, actors.Killed)
 		case runJanitor:
@@ -377,68 +374,69 @@ func (o *orchestrator) perform(c *actors.Context, effects []orchestratorEffect) 
 		case rescheduleJanitor:
 			o.janitorTimer.Stop()
 			o.janitorTimer = c.SendAfter(e.After, janitorTick{})
-		case breakOffJanitor, interruptJanitor:
+		case cancelJanitor, interruptJanitor:
 			c.Request(c.System().Whereis(janitor.Name), interruptBackstop, janitor.Interrupt{}, e)
 		case startOperation:
-			o.startOperation(c, e.Operation)
+			if e.Operation.State == cluster.FailingOver && e.Operation.Run == "" {
+				o.performRetry(c, o.retry.cancel())
+			}
+			o.callers.begin(c, e.Operation)
 		case answerCaller:
 			o.callers.answer(e.ID, o.janitorReport, e.Err)
 		}
 	}
-	o.show()
+	o.publishState()
 }
 
-// show publishes the current state.
-func (o *orchestrator) show() {
-	o.Snapshot.show(o.machine.state)
+// publishState publishes the current state.
+func (o *orchestrator) publishState() {
+	o.Snapshot.setState(o.machine.state)
 	if o.run != nil {
 		o.run.state.ShowState(o.machine.state)
 	}
 }
 
-// controlBackstop bounds the wait for an aborted move, which has watchdogs of its own.
-const controlBackstop = time.Hour
-
-// janitorBackstop bounds a run of the janitor, whose steps all have stricter limits.
-const janitorBackstop = time.Hour
+// Every request needs a timeout, but these should never expire.
+const (
+	// controlBackstop bounds the wait for an aborted move, which has watchdogs of its own.
+	controlBackstop = time.Hour
+	// janitorBackstop bounds a run of the janitor, whose steps all have shorter timeouts.
+	janitorBackstop = time.Hour
+	// interruptBackstop bounds the wait for the janitor to stop. All its waits can be cancelled.
+	interruptBackstop = time.Minute
+)
 
 func (o *orchestrator) startRebalance(c *actors.Context) {
 	run := o.run
 	o.Snapshot.began(run.Run)
-	o.log.Info("rebalance_started", "rebalance_id", run.id, "keep", run.request.Keep)
-	o.Events.Publish(cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.request.Who, Reason: run.request.Reason})
-	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.request, c.Self(), run.state), actors.WithKind("rebalancer"))
+	o.log.Info("rebalance_started", "rebalance_id", run.id, "keep", run.order.Keep)
+	o.Events.Publish(cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason})
+	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.order, c.Self(), run.state), actors.WithKind("rebalancer"))
 	if err != nil {
-		o.ended(c, run.broken(err, o.machine.state == cluster.Stopping, c.Clock().Now()))
+		o.rebalancerDied(c, err)
 		return
 	}
 	run.pid = pid
 }
 
-func (o *orchestrator) rebalancerDied(c *actors.Context, exit actors.Exit) {
-	if o.run != nil && !o.run.over && exit.PID == o.run.pid {
-		o.ended(c, o.run.broken(exit.Reason, o.machine.state == cluster.Stopping, c.Clock().Now()))
-	}
+func (o *orchestrator) rebalancerDied(c *actors.Context, reason error) {
+	o.ended(c, o.run.crashReport(reason, o.machine.state == cluster.Stopping, c.Clock().Now()))
 }
 
-// answered handles answers from the janitor and the rebalancer.
+// answered handles answers from the janitor and the rebalancer. A request's tag is the effect that caused it; cancelJanitor needs no action.
 func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
-	if tag, ok := r.Tag.(controlTag); ok {
-		o.perform(c, []orchestratorEffect{answerCaller{ID: tag.id, Err: controlResult(r)}})
-		return
-	}
-	switch r.Tag.(type) {
-	case breakOffJanitor:
-		return
+	switch e := r.Tag.(type) {
+	case controlRebalance:
+		o.perform(c, []orchestratorEffect{answerCaller{ID: e.ID, Err: controlResult(r)}})
 	case interruptJanitor:
 		o.perform(c, o.machine.janitorInterrupted())
-		return
+	case runJanitor:
+		if report, ok := r.Value.(cluster.JanitorReport); ok {
+			o.janitorReport = report
+			o.perform(c, o.machine.janitorReported(report, o.Settings.Load().JanitorInterval))
+		}
+		o.perform(c, o.machine.janitorDone(r.Err))
 	}
-	if report, ok := r.Value.(cluster.JanitorReport); ok {
-		o.janitorReport = report
-		o.perform(c, o.machine.janitorReported(report, o.Settings.Load().JanitorInterval))
-	}
-	o.perform(c, o.machine.janitorDone(r.Err))
 }
 
 // Terminate stops the rebalancer. The processes are linked, but a normal exit doesn't propagate over a link.
@@ -446,24 +444,6 @@ func (o *orchestrator) Terminate(c *actors.Context, _ error) {
 	if o.run != nil && o.run.pid != nil {
 		c.Exit(o.run.pid, actors.Shutdown)
 	}
-}
-
-// interruptBackstop bounds the wait for the janitor to stop. All its waits can be cancelled.
-const interruptBackstop = time.Minute
-
-func (o *orchestrator) startOperation(c *actors.Context, op operation) {
-	if op.State == cluster.FailingOver && op.Run == "" {
-		o.retries.started(c, "")
-	}
-	o.callers.begin(c, op)
-}
-
-// resumeFailover continues a failover that an earlier orchestrator did not complete.
-func (o *orchestrator) resumeFailover(c *actors.Context, request cluster.FailoverRequest) {
-	id := o.callers.nobody()
-	o.callers.failover(id, failoverCall{request: request})
-	o.log.Warn("failover_resumed", "nodes", request.Nodes)
-	o.perform(c, o.machine.failover(id))
 }
 
 func (o *orchestrator) operationEnded(c *actors.Context, m operationEnded) {
@@ -477,8 +457,8 @@ func (o *orchestrator) operationEnded(c *actors.Context, m operationEnded) {
 	o.perform(c, o.machine.operationEnded(m.operation.ID))
 }
 
-// reportInterrupted reports on a rebalance that the last orchestrator left behind. It has to come before the janitor, which
-// removes that rebalance's target.
+// reportInterrupted announces the report of a rebalance that the previous orchestrator left unfinished. It has to run before the janitor, which
+// removes that rebalance's target map.
 func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Report, next *unfinished, found bool, err error) {
 	report, next, found, err = o.records.interrupted(c.Ctx(), c.Clock().Now())
 	if err != nil {
@@ -494,15 +474,7 @@ func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Repo
 		o.Snapshot.ended(report)
 		o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	}
-	o.Snapshot.lost()
-	o.Snapshot.show(o.machine.state)
+	o.Snapshot.reset()
+	o.Snapshot.setState(o.machine.state)
 	return report, next, found, nil
-}
-
-// stopCause returns the reason if the rebalance is being stopped for a failover.
-func (o *orchestrator) stopCause() error {
-	if nodes, ok := o.callers.failing[o.machine.waiting.ID]; ok {
-		return &cluster.StoppedByFailover{Nodes: nodes}
-	}
-	return nil
 }

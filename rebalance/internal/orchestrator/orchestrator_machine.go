@@ -23,14 +23,14 @@ type orchestratorMachine struct {
 	// rerun is why the janitor has to run once more, or empty. rerunOf are the buckets for that run; nil means all.
 	rerun   string
 	rerunOf []string
-	// outdated means that a run for [janitor.ReasonOutdated] is wanted during the rebalance.
+	// outdated means that a run for [janitor.ReasonOutdated] is queued. It is the only kind of run that doesn't wait for a rebalance to end.
 	outdated bool
-	// retries is how many more failed runs are repeated early, because a restarted engine may still refuse clients.
+	// retries is how many more failed janitor runs are repeated before the usual interval, because a restarted engine may still refuse clients.
 	retries int
-	// maintained means that a maintenance window is open, so the janitor does not run automatically.
-	maintained bool
+	// inMaintenance means that a maintenance window is open, so the janitor does not run automatically.
+	inMaintenance bool
 
-	// operation is the current failover or change of members. It begins when the janitor has stopped.
+	// operation is the current failover or change of members. begun means that the janitor has stopped for it, and it has started.
 	operation operation
 	begun     bool
 	// waiting is the failover that starts next. Its ID is 0 if there is none.
@@ -42,11 +42,11 @@ type orchestratorEffect interface{ isOrchestratorEffect() }
 
 type (
 	// startRebalance starts the rebalance. Its end is reported to orchestratorMachine.ended.
-	startRebalance struct{ Run string }
+	startRebalance struct{}
 	// stopRebalance stops the rebalance, and calls orchestratorMachine.stopOverdue if that takes too long.
 	stopRebalance struct{ Run string }
 	// killRebalance kills the rebalancer's process.
-	killRebalance struct{ Run string }
+	killRebalance struct{}
 	// runJanitor starts a janitor run. Its end is reported to orchestratorMachine.janitorDone.
 	runJanitor struct {
 		Reason string
@@ -55,8 +55,8 @@ type (
 	}
 	// rescheduleJanitor replaces the time of the next periodic run.
 	rescheduleJanitor struct{ After time.Duration }
-	// breakOffJanitor cancels the current run so that the next one can start. It ends like any other.
-	breakOffJanitor struct{}
+	// cancelJanitor cancels the current run so that the next one can start. Its end is still reported to orchestratorMachine.janitorDone.
+	cancelJanitor struct{}
 	// answerCaller answers a caller. If the caller asked for the janitor, the answer is its last report.
 	answerCaller struct {
 		ID  int
@@ -69,7 +69,7 @@ func (stopRebalance) isOrchestratorEffect()     {}
 func (killRebalance) isOrchestratorEffect()     {}
 func (runJanitor) isOrchestratorEffect()        {}
 func (rescheduleJanitor) isOrchestratorEffect() {}
-func (breakOffJanitor) isOrchestratorEffect()   {}
+func (cancelJanitor) isOrchestratorEffect()     {}
 func (answerCaller) isOrchestratorEffect()      {}
 
 // More reasons for a janitor run.
@@ -86,14 +86,14 @@ const (
 	reasonInterrupted = "rebalance interrupted"
 )
 
-// automatic reports whether a janitor run was not caused by a request, directly or indirectly.
+// automatic reports whether the manager wants a janitor run by itself, rather than as the consequence of a command.
 func automatic(reason string) bool {
 	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
 }
 
-// maintain handles the beginning and the end of a maintenance window. At the end the janitor runs, to catch up on everything it has missed.
-func (m *orchestratorMachine) maintain(on bool) []orchestratorEffect {
-	m.maintained = on
+// setMaintenance handles the beginning and the end of a maintenance window. At the end the janitor runs, to catch up on everything it has missed.
+func (m *orchestratorMachine) setMaintenance(on bool) []orchestratorEffect {
+	m.inMaintenance = on
 	if !on {
 		return m.wantJanitor(0, reasonMaintenance)
 	}
@@ -112,7 +112,7 @@ func (m *orchestratorMachine) start(caller int, run string) (effects []orchestra
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}, false
 	}
 	m.state, m.run, m.rerun = cluster.Rebalancing, run, ""
-	effects = []orchestratorEffect{startRebalance{run}, answerCaller{ID: caller}}
+	effects = []orchestratorEffect{startRebalance{}, answerCaller{ID: caller}}
 	for _, late := range m.nextRunFor {
 		effects = append(effects, answerCaller{ID: late, Err: cluster.ErrRebalanceRunning})
 	}
@@ -133,7 +133,7 @@ func (m *orchestratorMachine) stop(caller int, run string) []orchestratorEffect 
 // stopOverdue kills a rebalance that takes too long to stop.
 func (m *orchestratorMachine) stopOverdue(run string) []orchestratorEffect {
 	if m.state == cluster.Stopping && m.run == run {
-		return []orchestratorEffect{killRebalance{run}}
+		return []orchestratorEffect{killRebalance{}}
 	}
 	return nil
 }
@@ -175,9 +175,9 @@ func (m *orchestratorMachine) busy() error {
 }
 
 // wantJanitor asks for a janitor run. caller is 0 if no caller waits. buckets are the only ones to check; none means all. If the
-// janitor is running, it runs once more afterwards, because things may have changed where it had already looked.
+// janitor is running, it runs once more afterwards, because buckets that it has already checked may have changed.
 func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
-	if caller == 0 && m.maintained && automatic(reason) {
+	if caller == 0 && m.inMaintenance && automatic(reason) {
 		return nil
 	}
 	if reason == janitor.ReasonOutdated && m.moving() { // that run touches no copy that a move may use
@@ -189,7 +189,7 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 	}
 	if m.state != cluster.Idle {
 		if caller == 0 {
-			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated { // nothing else looks at that node
+			if reason == janitor.ReasonReturned || reason == reasonMaintenance || reason == janitor.ReasonOutdated { // no later run is guaranteed to cover these
 				m.runOnceMore(reason, nil)
 			}
 			return nil
@@ -227,7 +227,7 @@ func (m *orchestratorMachine) returned(restarted bool) []orchestratorEffect {
 	effects := m.wantJanitor(0, janitor.ReasonReturned)
 	if restarted && m.state == cluster.Idle && m.rerun == janitor.ReasonReturned {
 		m.nextRunFor, m.thisRunFor = append(m.thisRunFor, m.nextRunFor...), nil
-		effects = append(effects, breakOffJanitor{})
+		effects = append(effects, cancelJanitor{})
 	}
 	return effects
 }
@@ -265,6 +265,7 @@ func (m *orchestratorMachine) janitorDone(err error) (effects []orchestratorEffe
 	return append(effects, m.next()...)
 }
 
+// next starts the queued janitor run, if there is one and it may start.
 func (m *orchestratorMachine) next() []orchestratorEffect {
 	if m.outdated && m.moving() && !m.janitorRunning {
 		m.janitorRunning, m.outdated = true, false
@@ -327,7 +328,7 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
 }
 
-// change handles a request for a change of members.
+// change handles a request for a change of members, which stands for any work that must run by itself, such as a flush or an adoption.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}
@@ -335,7 +336,7 @@ func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	return m.begin(operation{ID: caller, State: cluster.ChangingMembers})
 }
 
-// begin stops the janitor first. The janitor's callers wait for its next run.
+// begin makes o the current operation, and stops the janitor for it. The janitor's callers wait for its next run.
 func (m *orchestratorMachine) begin(o operation) []orchestratorEffect {
 	m.state, m.operation = o.State, o
 	if m.janitorRunning {

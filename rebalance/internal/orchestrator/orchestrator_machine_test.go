@@ -16,14 +16,14 @@ import (
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
-// starting is what comes of a request for a rebalance.
+// starting returns the effects of a request for a rebalance.
 func starting(m *orchestratorMachine, caller int, run string) []orchestratorEffect {
 	effects, _ := m.start(caller, run)
 	return effects
 }
 
-// Stop racing with completion gives exactly one of the two.
-func TestStopOfARebalanceThatHasEnded(t *testing.T) {
+// A stop may race with the end of its rebalance.
+func TestStoppingARebalanceThatHasEndedChangesNothing(t *testing.T) {
 	m := newOrchestratorMachine()
 	m.start(1, "r1")
 	assert.Empty(t, m.ended("r1", cluster.Complete))
@@ -36,12 +36,12 @@ func TestStopOfARebalanceThatHasEnded(t *testing.T) {
 	assert.Equal(t, cluster.Rebalancing, m.state)
 }
 
-func TestReasonsThatComeWhileTheJanitorRunsMakeItRunOnceMore(t *testing.T) {
+func TestRequestsDuringAJanitorRunCauseOneMoreRun(t *testing.T) {
 	m := newOrchestratorMachine()
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.wantJanitor(1, janitor.ReasonDemand))
 	assert.Empty(t, m.wantJanitor(2, janitor.ReasonDemand))
 	assert.Empty(t, m.wantJanitor(0, reasonCrashed))
-	assert.Empty(t, m.wantJanitor(0, janitor.ReasonPeriodic), "no reason of its own")
+	assert.Empty(t, m.wantJanitor(0, janitor.ReasonPeriodic), "a periodic run is skipped while the janitor runs")
 	broken := errors.New("broken")
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1, Err: broken}, runJanitor{Reason: reasonCrashed}}, m.janitorDone(broken))
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.janitorDone(nil))
@@ -74,7 +74,7 @@ func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
 	assert.Empty(t, m.janitorReported(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}}}, time.Minute))
 }
 
-// The first run of a new bucket leaves the others alone, else a hundred creations would check five thousand buckets.
+// The run for a new bucket skips the others. Otherwise creating a hundred buckets would take five thousand checks.
 func TestTheJanitorChecksOnlyTheBucketsThatAReasonConcerns(t *testing.T) {
 	m := newOrchestratorMachine()
 	assert.Equal(t, []orchestratorEffect{runJanitor{reasonCreated, []string{"a"}}}, m.wantJanitor(1, reasonCreated, "a"))
@@ -91,7 +91,7 @@ func TestTheJanitorChecksOnlyTheBucketsThatAReasonConcerns(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonFailover}}, m.operationEnded(6))
 }
 
-// TestEveryCallerIsAnsweredOnce runs random histories to their end.
+// TestEveryCallerIsAnsweredOnce plays random sequences of events until nothing is running.
 func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := newOrchestratorMachine()
@@ -102,7 +102,7 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 				switch e := effect.(type) {
 				case startRebalance:
 					require.Empty(t, running)
-					running = e.Run
+					running = m.run
 				case runJanitor:
 					require.False(t, cleaning)
 					require.Empty(t, running)
@@ -157,7 +157,7 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 	})
 }
 
-// A failover waits for nobody, least of all for somebody to resume a rebalance.
+// A failover is urgent, so it must not wait for an operator to resume the rebalance.
 func TestAFailoverStopsAPausedRebalance(t *testing.T) {
 	m := newOrchestratorMachine()
 	m.start(1, "r1")
@@ -173,8 +173,8 @@ func TestAFailoverStopsAPausedRebalance(t *testing.T) {
 	assert.True(t, begun, "all moves of a graceful failover were under way when it was paused")
 }
 
-// orchestratorStates is every state in which something can happen to an orchestrator. The run is r1; the
-// callers of what is under way have the IDs 1 to 9, the caller of the event has 50.
+// orchestratorStates has the steps that lead to each state of the machine. The rebalance is r1. The callers
+// in these steps have the IDs 1 to 9, and the caller of the event under test has 50.
 var orchestratorStates = map[string]func(m *orchestratorMachine){
 	"idle":                      func(*orchestratorMachine) {},
 	"janitor runs":              func(m *orchestratorMachine) { m.wantJanitor(1, janitor.ReasonDemand) },
@@ -195,7 +195,7 @@ var orchestratorStates = map[string]func(m *orchestratorMachine){
 
 var errCleaning = errors.New("janitor")
 
-// orchestratorEvents is everything that can happen to it.
+// orchestratorEvents are all events that the machine handles.
 var orchestratorEvents = []transition[*orchestratorMachine, orchestratorEffect]{
 	{"start", func(m *orchestratorMachine) []orchestratorEffect { return starting(m, 50, "r2") }},
 	{"stop", func(m *orchestratorMachine) []orchestratorEffect { return m.stop(50, "r1") }},
@@ -225,14 +225,14 @@ var orchestratorEvents = []transition[*orchestratorMachine, orchestratorEffect]{
 }
 
 // effectText is an effect in a few words.
-func effectText(effect orchestratorEffect) string {
+func effectText(m *orchestratorMachine, effect orchestratorEffect) string {
 	switch e := effect.(type) {
 	case startRebalance:
-		return "start " + e.Run
+		return "start " + m.run
 	case stopRebalance:
 		return "stop " + e.Run
 	case killRebalance:
-		return "kill " + e.Run
+		return "kill " + m.run
 	case controlRebalance:
 		return fmt.Sprintf("%v for %d", e.Command, e.ID)
 	case runJanitor:
@@ -269,11 +269,11 @@ func TestOutdatedCopiesDoNotWaitForARebalance(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonReturned}}, m.janitorDone(nil))
 }
 
-func TestAMaintenanceHoldsBackTheJanitor(t *testing.T) {
+func TestAMaintenanceWindowSuspendsAutomaticJanitorRuns(t *testing.T) {
 	m := newOrchestratorMachine()
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonStart}}, m.wantJanitor(0, reasonStart))
 	assert.Empty(t, m.wantJanitor(0, reasonCrashed))
-	assert.Empty(t, m.maintain(true))
+	assert.Empty(t, m.setMaintenance(true))
 	assert.Empty(t, m.janitorDone(nil), "nobody has asked for the next run")
 	for _, reason := range []string{janitor.ReasonPeriodic, reasonCrashed, reasonStart} {
 		assert.Empty(t, m.wantJanitor(0, reason))
@@ -282,7 +282,7 @@ func TestAMaintenanceHoldsBackTheJanitor(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}, m.wantJanitor(0, janitor.ReasonOutdated))
 	assert.Empty(t, m.wantJanitor(1, janitor.ReasonDemand))
 	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.janitorDone(nil), "whoever waits gets a whole run")
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.janitorDone(nil), "a caller gets a full run")
 	m.janitorDone(nil)
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.wantJanitor(1, janitor.ReasonDemand))
 	m.janitorDone(nil)
@@ -290,6 +290,6 @@ func TestAMaintenanceHoldsBackTheJanitor(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailed}}, m.ended("r1", cluster.Failed), "it cleans up what a command has left")
 	m.janitorDone(nil)
 	m.start(3, "r2")
-	assert.Empty(t, m.maintain(false), "the rebalance comes first")
+	assert.Empty(t, m.setMaintenance(false), "the rebalance comes first")
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonMaintenance}}, m.ended("r2", cluster.Complete))
 }

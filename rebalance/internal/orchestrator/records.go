@@ -40,7 +40,7 @@ type storedReport struct {
 	Err    *errdata.Data  `json:"err,omitempty"`
 }
 
-// runningRecord is the record of a running rebalance, with what was known beforehand.
+// runningRecord is the record of a running rebalance, with its report so far.
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
@@ -96,7 +96,7 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	}
 	err := put(report)
 	if errors.Is(err, store.ErrTooLarge) {
-		err = put(withoutMoves(report))
+		err = put(progress.WithoutMoves(report))
 	}
 	if err != nil {
 		return err
@@ -118,16 +118,6 @@ func (r *records) stored(ctx context.Context) ([]store.Entry, error) {
 	entries, err := r.Store.List(ctx, reportPrefix)
 	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
 	return entries, err
-}
-
-// withoutMoves returns a report that only counts its moves.
-func withoutMoves(report cluster.Report) cluster.Report {
-	report.Buckets = slices.Clone(report.Buckets)
-	for i := range report.Buckets {
-		b := &report.Buckets[i]
-		b.VBuckets, b.Omitted = nil, b.Omitted+len(b.VBuckets)
-	}
-	return report
 }
 
 // put writes a value unconditionally.
@@ -178,12 +168,12 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 
 // Begin records that a rebalance runs. If the next manager would continue it, it also records what that needs.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
-	if request.Automatic() { // the next manager finds those in the cluster document
+	if request.Automatic() { // the next manager restarts automatic rebalances from the cluster document
 		return r.saveRunning(ctx, report, nil)
 	}
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
-	next := newUnfinished(request, report, retryCheck{})
+	next := newUnfinished(request, report)
 	leaving := catalog.Leaving{Rebalance: report.ID, Nodes: request.Remove, Keep: next.Keep, Buckets: next.Buckets, Remove: len(request.Remove) > 0}
 	if !leaving.Remove {
 		leaving.Nodes = lists.Exclude(report.Nodes.Eject, report.Nodes.Failed...)
@@ -195,7 +185,7 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 		return r.saveRunning(ctx, report, nil)
 	}
 	next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())
-	if next.Check, err = checkCluster(ctx, r.Members, r.Buckets, next.request(report)); err != nil {
+	if next.Check, err = r.readRetryCheck(ctx, next.order(report)); err != nil {
 		return err
 	}
 	return r.saveRunning(ctx, report, next)
@@ -204,11 +194,11 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 // Update updates the report in the record of the running rebalance. If the record is gone, the rebalance has ended. The record is written for each bucket,
 // so it must stay small.
 func (r *records) Update(ctx context.Context, report cluster.Report) error {
-	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = withoutMoves(report) })
+	return r.editRunning(ctx, report.ID, func(record *runningRecord) { record.Report = progress.WithoutMoves(report) })
 }
 
-// order records a command to the rebalance, so that the next manager follows it too.
-func (r *records) order(ctx context.Context, id string, set func(*unfinished)) error {
+// recordCommand records the effect of a command to the rebalance, so that the next manager follows it too.
+func (r *records) recordCommand(ctx context.Context, id string, set func(*unfinished)) error {
 	return r.editRunning(ctx, id, func(record *runningRecord) {
 		if record.Unfinished != nil {
 			set(record.Unfinished)
@@ -314,7 +304,7 @@ func (r *records) interrupted(ctx context.Context, now time.Time) (report cluste
 		recorded, record = false, runningRecord{}
 	}
 	// A rebalance that this process has accepted may not be recorded yet.
-	if current := r.Snapshot.now(); !recorded && current != nil && ended(current.id) < 0 {
+	if current := r.Snapshot.currentRun(); !recorded && current != nil && ended(current.id) < 0 {
 		record.Report, recorded = cluster.Report{ID: current.id, Started: current.started}, true
 	}
 	if !recorded {
@@ -334,7 +324,7 @@ func (r *records) interrupted(ctx context.Context, now time.Time) (report cluste
 		b.Moves = max(b.MovesPlanned-left, 0)
 		report.Moves += b.Moves
 		if next != nil {
-			next.decided(b.Name, target)
+			next.setTarget(b.Name, target)
 		}
 	}
 	progress.FinishReport(&report)
@@ -343,7 +333,7 @@ func (r *records) interrupted(ctx context.Context, now time.Time) (report cluste
 			return report, nil, false, err
 		}
 	}
-	if next == nil || !r.Resumes() || !next.goesOn(report) {
+	if next == nil || !r.Resumes() || !next.shouldRestart(report) {
 		return report, nil, true, r.saveEnd(ctx, report)
 	}
 	if err := r.saveRunning(ctx, record.Report, next); err != nil {
@@ -356,19 +346,17 @@ func (r *records) interrupted(ctx context.Context, now time.Time) (report cluste
 // the bucket was complete.
 func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.Map, left int, err error) {
 	doc, err := r.Buckets.Get(ctx, bucket)
-	switch {
-	case errors.Is(err, store.ErrNotFound):
+	if errors.Is(err, store.ErrNotFound) {
 		return nil, 0, nil
-	case err != nil:
+	}
+	if err != nil || doc.Target == nil {
 		return nil, 0, err
-	case doc.Target == nil:
-		return nil, 0, nil
 	}
 	return doc.Target, len(vbmap.Diff(doc.Map, doc.Target)), nil
 }
 
-// If every node has an agent, replication does not end with the manager, and neither does a rebalance: the next manager on the store starts it again. What
-// it needs for that is in the record of the running rebalance.
+// If every node has an agent, replication survives the loss of the manager, and so does a rebalance: the next manager restarts it from the
+// record of the running rebalance.
 
 // unfinished has what the next manager needs to restart a rebalance.
 type unfinished struct {
@@ -399,10 +387,10 @@ type unfinished struct {
 const maxFruitless = 3
 
 // newUnfinished describes a rebalance that has just begun.
-func newUnfinished(request rebalancer.Order, report cluster.Report, check retryCheck) *unfinished {
+func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinished {
 	u := &unfinished{
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful, Remove: request.Remove, Targets: maps.Clone(request.Targets),
-		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused, Check: check,
+		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
 	}
 	if plan := request.Plan; plan != nil {
 		u.Buckets, u.Targets = planner.BucketNames(plan), map[string]vbmap.Map{}
@@ -416,16 +404,16 @@ func newUnfinished(request rebalancer.Order, report cluster.Report, check retryC
 	return u
 }
 
-// request returns the order that starts the rebalance again.
-func (u *unfinished) request(report cluster.Report) rebalancer.Order {
+// order returns the order that starts the rebalance again.
+func (u *unfinished) order(report cluster.Report) rebalancer.Order {
 	return rebalancer.Order{
 		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
 		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused,
 	}
 }
 
-// decided adds the map that the rebalance was moving a bucket to.
-func (u *unfinished) decided(bucket string, target vbmap.Map) {
+// setTarget records the map that the rebalance was moving a bucket to.
+func (u *unfinished) setTarget(bucket string, target vbmap.Map) {
 	if target == nil || len(u.Graceful) > 0 { // the target of a graceful failover follows from the map
 		return
 	}
@@ -435,8 +423,8 @@ func (u *unfinished) decided(bucket string, target vbmap.Map) {
 	u.Targets[bucket] = target
 }
 
-// goesOn reports whether the next manager should start the rebalance again. report says how far it has come.
-func (u *unfinished) goesOn(report cluster.Report) bool {
+// shouldRestart updates Fruitless, and reports whether to restart the rebalance. report says how far it got before it was interrupted.
+func (u *unfinished) shouldRestart(report cluster.Report) bool {
 	u.Fruitless++
 	if report.Moves > 0 {
 		u.Fruitless = 0
@@ -444,9 +432,9 @@ func (u *unfinished) goesOn(report cluster.Report) bool {
 	return !u.Stopping && u.Fruitless < maxFruitless
 }
 
-// checkCluster reads what must not change between the end of a rebalance and the next try.
-func checkCluster(ctx context.Context, nodes *catalog.Members, docs *catalog.Buckets, request rebalancer.Order) (check retryCheck, err error) {
-	now, _, err := nodes.Read(ctx)
+// readRetryCheck reads the facts that must not change between the end of a rebalance and its retry.
+func (p *Parts) readRetryCheck(ctx context.Context, request rebalancer.Order) (check retryCheck, err error) {
+	now, _, err := p.Members.Read(ctx)
 	if err != nil {
 		return check, err
 	}
@@ -460,7 +448,7 @@ func checkCluster(ctx context.Context, nodes *catalog.Members, docs *catalog.Buc
 			groups = append(groups, fmt.Sprintf("%s in %s weighs %d", m.Name, m.Group, m.Weight))
 		}
 	}
-	list, err := docs.List(ctx)
+	list, err := p.Buckets.List(ctx)
 	if err != nil {
 		return check, err
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// recordsIn are those in a new store.
+// recordsIn returns the records of an empty store.
 func recordsIn(t *testing.T) *records {
 	t.Helper()
 	kept := store.NewMemory()
@@ -26,8 +26,8 @@ func recordsIn(t *testing.T) *records {
 	}}
 }
 
-// The record of the rebalance before may be there yet when an orchestrator dies at the beginning of the next.
-func TestARecordThatIsLeftHidesNoInterruptedRebalance(t *testing.T) {
+// If an orchestrator dies just as a rebalance begins, the store may still have the record of the previous one.
+func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	r := recordsIn(t)
 	before := cluster.Report{ID: "r1", Outcome: cluster.Complete, Started: time.Now()}
 	require.NoError(t, r.saveReport(t.Context(), before))
@@ -45,10 +45,10 @@ func TestARecordThatIsLeftHidesNoInterruptedRebalance(t *testing.T) {
 	assert.False(t, left)
 	_, _, found, err = r.interrupted(t.Context(), time.Now())
 	require.NoError(t, err)
-	assert.False(t, found, "once")
+	assert.False(t, found, "it is only reported once")
 }
 
-// A store that does not say what is left has not said that nothing is.
+// An error from the store must not be mistaken for "no moves left".
 func TestMovesThatCannotBeCountedAreNotDone(t *testing.T) {
 	r := recordsIn(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -60,8 +60,7 @@ func TestMovesThatCannotBeCountedAreNotDone(t *testing.T) {
 	assert.Zero(t, left)
 }
 
-// The rebalance of somebody else is not taken away with one's own.
-func TestTheRecordOfAnotherRebalanceStays(t *testing.T) {
+func TestARebalanceNeitherDeletesNorUpdatesAnothersRecord(t *testing.T) {
 	r := recordsIn(t)
 	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "other"}, nil))
 	require.NoError(t, r.clearRunning(t.Context(), "mine"))
@@ -85,7 +84,7 @@ func TestAnInterruptedRebalanceCountsNoMoveTwice(t *testing.T) {
 	assert.Equal(t, 5, report.Moves)
 }
 
-// smallStore takes no value of more than 1000 bytes.
+// smallStore refuses values of more than 1000 bytes.
 type smallStore struct{ store.Store }
 
 func (s smallStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
@@ -104,7 +103,7 @@ func TestAReportThatIsTooLargeIsKeptWithoutItsMoves(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, kept, 1)
 	assert.Equal(t, 21, kept[0].Buckets[0].Omitted)
-	assert.Len(t, report.Buckets[0].VBuckets, 20, "the caller's is as before")
+	assert.Len(t, report.Buckets[0].VBuckets, 20, "the caller's report is unchanged")
 }
 
 // The record is rewritten for each bucket. If it grew with the moves, it would outgrow etcd's limit, and stop following the rebalance.

@@ -74,20 +74,20 @@ type Parts struct {
 // Control handles all requests to a cluster.
 type Control struct {
 	*Parts
+	log     *slog.Logger
 	records *records
 }
 
 // New returns the control of a cluster. Its process must be started separately.
 func New(parts *Parts) *Control {
-	c := &Control{Parts: parts, records: &records{Parts: parts}}
+	c := &Control{Parts: parts, log: parts.Log.With("part", "orchestrator"), records: &records{Parts: parts}}
 	parts.Rebalances.Records = c.records
 	return c
 }
 
-// Process returns the process that takes the requests.
+// Process returns a new orchestrator process, which serialises the requests.
 func (c *Control) Process() actors.Process {
-	log := c.Log.With("part", "orchestrator")
-	return &orchestrator{Control: c, log: log, retries: &retries{Control: c, log: log, machine: newRetryMachine(c.Settings.Load().Retry)}}
+	return &orchestrator{Control: c, machine: newOrchestratorMachine(), callers: newCallers(), retry: newRetryMachine(c.Settings.Load().Retry)}
 }
 
 // orchestrator returns the process. It has a new PID after a restart.
@@ -96,22 +96,23 @@ func (c *Control) orchestrator() *actors.PID { return c.System.Whereis(Name) }
 // Close waits until all reports are saved.
 func (c *Control) Close() { c.records.saving.Wait() } // bounded by catalog.RecordLimit
 
-// Exclusively makes a change while no other operation runs. It fails if one is running.
-func (c *Control) Exclusively(ctx context.Context, what string, change func(ctx context.Context) error) error {
-	_, err := c.orchestrator().Call(ctx, changeCall{what: what, change: change})
+// call sends the process a request whose answer has no value.
+func (c *Control) call(ctx context.Context, msg any) error {
+	_, err := c.orchestrator().Call(ctx, msg)
 	return err
+}
+
+// Exclusively makes a change while no other operation runs. It fails if one is running. The change goes on if ctx ends.
+func (c *Control) Exclusively(ctx context.Context, change func(ctx context.Context) error) error {
+	return c.call(ctx, operationCall{work: func(ctx context.Context) (any, error) { return nil, change(ctx) }})
 }
 
 // SettingsChanged applies new settings.
-func (c *Control) SettingsChanged(ctx context.Context) error {
-	_, err := c.orchestrator().Call(ctx, settingsChanged{})
-	return err
-}
+func (c *Control) SettingsChanged(ctx context.Context) error { return c.call(ctx, settingsChanged{}) }
 
 // MaintenanceChanged must be called when a maintenance window has begun, changed or ended.
 func (c *Control) MaintenanceChanged(ctx context.Context) error {
-	_, err := c.orchestrator().Call(ctx, maintenanceChanged{})
-	return err
+	return c.call(ctx, maintenanceChanged{})
 }
 
 // Rebalance implements Cluster.Rebalance.
@@ -165,7 +166,8 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 		return nil, err
 	}
 	if c.Resumes() {
-		run.awaitRecord(ctx) // once the caller is told that it runs, the next manager must be able to continue it
+		// Once this call has returned, the next manager must be able to continue the rebalance. If the wait fails, it has started all the same.
+		_, _ = run.await(ctx, true)
 	}
 	return run, nil
 }
@@ -175,8 +177,7 @@ func (c *Control) NewRun() *Run { return newRun(c.orchestrator(), c.Parts) }
 
 // Start starts a rebalance without checking whether there is room for it.
 func (c *Control) Start(ctx context.Context, run *Run, order rebalancer.Order) error {
-	_, err := c.orchestrator().Call(ctx, startCall{run: run, request: order})
-	return err
+	return c.call(ctx, startCall{run: run, order: order})
 }
 
 // Repair implements Cluster.Janitor.
@@ -200,8 +201,7 @@ func (c *Control) SetThrottle(ctx context.Context, throttle cluster.Throttle) er
 		return fmt.Errorf("rebalance: %w", err)
 	}
 	c.Throttle.Store(&throttle)
-	_, err := c.orchestrator().Call(ctx, throttleChanged{})
-	return err
+	return c.call(ctx, throttleChanged{})
 }
 
 // Plan implements Cluster.Plan.
@@ -225,16 +225,10 @@ func (c *Control) PendingRetry(ctx context.Context) (*cluster.PendingRetry, erro
 }
 
 // CancelRetry implements Cluster.CancelRetry.
-func (c *Control) CancelRetry(ctx context.Context) error {
-	_, err := c.orchestrator().Call(ctx, cancelRetryCall{})
-	return err
-}
+func (c *Control) CancelRetry(ctx context.Context) error { return c.call(ctx, cancelRetryCall{}) }
 
 // idle returns an error while a rebalance, a failover or a change of members is running.
-func (c *Control) idle(ctx context.Context) error {
-	_, err := c.orchestrator().Call(ctx, idleCall{})
-	return err
-}
+func (c *Control) idle(ctx context.Context) error { return c.call(ctx, idleCall{}) }
 
 // KeepThrottle implements Cluster.KeepThrottle.
 func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) error {
@@ -265,9 +259,9 @@ func (c *Control) ResumeThrottle(ctx context.Context) error {
 }
 
 // CurrentRun implements Cluster.CurrentRun.
-func (c *Control) CurrentRun() *Run { return c.Snapshot.now() }
+func (c *Control) CurrentRun() *Run { return c.Snapshot.currentRun() }
 
-// Run implements Cluster.Run.
+// Run implements Cluster.Run. For an interrupted or forgotten rebalance, it returns the latest one that continues it, if any.
 func (c *Control) Run(id string) *Run {
 	var again *Run
 	for _, run := range c.Snapshot.handles() {

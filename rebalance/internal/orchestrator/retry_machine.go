@@ -7,17 +7,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 )
 
-// retryMachine decides whether and when a failed rebalance is retried: after a pause, and only if the cluster has not
+// retryMachine decides whether and when a failed rebalance is retried: after a delay, and only if the cluster has not
 // changed since. Only one can be pending. The machine has no goroutine, clock or logger.
 type retryMachine struct {
 	config cluster.RetryConfig
 	state  cluster.RetryState
-	// wanted is the operation to retry, run its current run.
+	// wanted is the operation to retry, and run the ID of the retry while it is running.
 	wanted retryOperation
 	run    string
 	// timer identifies the current timer, so that outdated ones are ignored.
 	timer int
-	// checking means that the state of the cluster is being read, either to note it with the failure or to compare it.
+	// checking says whether the state of the cluster is being read: to record it after the failure, or to compare it before the retry.
 	checking retryChecking
 }
 
@@ -57,12 +57,12 @@ type retryEffect interface{ isRetryEffect() }
 type (
 	// readRetryCheck reads the state of the cluster. The result goes to retryMachine.checked.
 	readRetryCheck struct{ Request rebalancer.Order }
-	// armRetry calls retryMachine.due after the pause.
+	// armRetry calls retryMachine.due after the delay.
 	armRetry struct {
 		After time.Duration
 		Timer int
 	}
-	// startRetry starts the rebalance again. The result goes to retryMachine.started or refused.
+	// startRetry starts the rebalance again. The process calls retryMachine.retrying, and then started or refused.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.
 	retryGivenUp struct {
@@ -107,10 +107,10 @@ func (m *retryMachine) ended(run string, outcome cluster.Outcome, request rebala
 	if m.wanted.Attempts >= m.config.MaxAttempts {
 		return m.drop(retryExhausted)
 	}
-	return m.pause()
+	return m.schedule()
 }
 
-// interrupted handles a rebalance that the last manager left behind. It starts again without a pause, even if failed rebalances
+// interrupted handles a rebalance that the last manager left behind. It restarts at once, even if failed rebalances
 // are not retried. This does not count as an attempt.
 func (m *retryMachine) interrupted(o retryOperation) []retryEffect {
 	m.wanted, m.state = o, cluster.RetryPending
@@ -119,7 +119,7 @@ func (m *retryMachine) interrupted(o retryOperation) []retryEffect {
 	return []retryEffect{armRetry{Timer: m.timer}}
 }
 
-func (m *retryMachine) pause() []retryEffect {
+func (m *retryMachine) schedule() []retryEffect {
 	m.timer++
 	m.state, m.run = cluster.RetryPending, ""
 	return []retryEffect{armRetry{After: m.config.After, Timer: m.timer}}
@@ -136,7 +136,7 @@ func (m *retryMachine) checked(check retryCheck, err error) []retryEffect {
 		return m.drop(retryUnknown)
 	case checking == checkingFailure:
 		m.wanted.Check = check
-		return m.pause()
+		return m.schedule()
 	case check != m.wanted.Check:
 		return m.drop(retryChanged)
 	}
@@ -148,7 +148,7 @@ func (m *retryMachine) checked(check retryCheck, err error) []retryEffect {
 	return []retryEffect{startRetry{now}}
 }
 
-// due handles the end of a pause.
+// due handles the end of the delay.
 func (m *retryMachine) due(timer int) []retryEffect {
 	if m.state != cluster.RetryPending || timer != m.timer || m.checking != notChecking {
 		return nil
@@ -163,7 +163,7 @@ func (m *retryMachine) retrying(run string) { m.state, m.run = cluster.RetryInPr
 // refused handles a retry that could not start.
 func (m *retryMachine) refused() []retryEffect { return m.drop(retryRefused) }
 
-// started handles the start of another rebalance or failover, which cancels the retry.
+// started handles the start of a rebalance. Any but the retry itself cancels the retry.
 func (m *retryMachine) started(run string) []retryEffect {
 	if m.state == cluster.RetryInProgress && run == m.run {
 		return nil
@@ -171,7 +171,7 @@ func (m *retryMachine) started(run string) []retryEffect {
 	return m.cancel()
 }
 
-// configure takes a new configuration. If that turns retries off, a pending one is dropped.
+// configure takes a new configuration. If that turns retries off, a pending one is dropped; otherwise it keeps its time.
 func (m *retryMachine) configure(config cluster.RetryConfig) []retryEffect {
 	m.config = config
 	if config.Enabled || m.wanted.Interrupted {

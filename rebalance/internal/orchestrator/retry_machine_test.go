@@ -76,7 +76,7 @@ func TestRetryTransitions(t *testing.T) {
 			{"another starts", func(m machine) []retryEffect { return m.started("r9") }},
 			{"cancelled", machine.cancel},
 		},
-		effect: func(effect retryEffect) string {
+		effect: func(_ machine, effect retryEffect) string {
 			switch e := effect.(type) {
 			case readRetryCheck:
 				return fmt.Sprintf("read the cluster for %v", e.Request.Keep)

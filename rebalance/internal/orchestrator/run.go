@@ -62,9 +62,14 @@ func (r *Run) Progress() iter.Seq[cluster.Progress] {
 // Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, or with the
 // orchestrator's exit reason if that died.
 func (r *Run) Wait(ctx context.Context) (*cluster.Report, error) {
+	return r.await(ctx, false)
+}
+
+// await is like [Run.Wait]. If orRecorded is set, it also returns, perhaps with a nil report, once the rebalance is recorded in the store.
+func (r *Run) await(ctx context.Context, orRecorded bool) (*cluster.Report, error) {
 	for {
 		view := r.state.View()
-		if view.Report != nil {
+		if view.Report != nil || orRecorded && view.Recorded {
 			return view.Report, nil
 		}
 		select {
@@ -86,35 +91,14 @@ func (r *Run) Stop(ctx context.Context) error {
 	if r.state.View().Report != nil {
 		return nil
 	}
-	if _, err := r.orchestrator.Call(ctx, stopCall{run: r.id}); err != nil {
+	if _, err := r.orchestrator.Call(ctx, controlCall{run: r.id}); err != nil {
 		return r.parts.ClosedError(err)
 	}
 	_, err := r.Wait(ctx)
 	return err
 }
 
-// awaitRecord waits until the rebalance is recorded in the store. It gives up if the rebalance, the orchestrator or ctx has
-// ended.
-func (r *Run) awaitRecord(ctx context.Context) {
-	for {
-		view := r.state.View()
-		if view.Recorded || view.Report != nil {
-			return
-		}
-		select {
-		case <-view.Changed:
-		case <-r.orchestrator.Done():
-			return
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// stopCall asks the orchestrator to stop a rebalance.
-type stopCall struct{ run string }
-
-// Steer passes on a command. It fails with [cluster.ErrNotRunning] if the rebalance has ended.
+// Steer sends the rebalance a command. It fails with [cluster.ErrNotRunning] if the rebalance has ended.
 func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 	if r.state.View().Report != nil {
 		return cluster.ErrNotRunning
@@ -123,16 +107,13 @@ func (r *Run) Steer(ctx context.Context, command rebalancer.Command) error {
 	return r.parts.ClosedError(err)
 }
 
-// controlCall asks the orchestrator to pass on a command to the rebalance.
+// controlCall asks the orchestrator to pass on a command to the rebalance, or to stop it if command is nil.
 type controlCall struct {
 	run     string
 	command rebalancer.Command
 }
 
-// controlTag is the tag of the answer to such a command.
-type controlTag struct{ id int }
-
-// controlResult is the result of a command to a process that may have ended before the command arrived.
+// controlResult returns the result of a command. The rebalancer may have exited before the command arrived.
 func controlResult(r actors.Response) error {
 	if errors.Is(r.Err, actors.NoProcess) || errors.Is(r.Err, actors.Normal) {
 		return fmt.Errorf("%w: %w", cluster.ErrNotRunning, r.Err)
@@ -143,22 +124,22 @@ func controlResult(r actors.Response) error {
 // runningRebalance is the current rebalance.
 type runningRebalance struct {
 	*Run
-	request rebalancer.Order
-	pid     *actors.PID
+	order rebalancer.Order
+	pid   *actors.PID
 	// over means that it has ended and its report is being saved.
 	over bool
 	// stopped is why it was stopped, if not by [Run.Stop].
 	stopped error
-	// report is the report so far of a graceful failover while its nodes are being failed over.
+	// report is the report of a graceful failover's rebalance, kept while its nodes are being failed over.
 	report cluster.Report
 }
 
-// broken completes the report of a rebalance that died.
-func (r *runningRebalance) broken(reason error, stopping bool, now time.Time) cluster.Report {
+// crashReport builds the report of a rebalance whose process has died.
+func (r *runningRebalance) crashReport(reason error, stopping bool, now time.Time) cluster.Report {
 	view := r.state.View()
 	report, last := view.Draft, view.Progress
 	report.ID, report.Started, report.Ended = r.id, r.started, now
-	report.Who, report.Reason = r.request.Who, r.request.Reason
+	report.Who, report.Reason = r.order.Who, r.order.Reason
 	report.Outcome, report.Err = cluster.Failed, &cluster.RebalanceError{Err: reason}
 	if stopping {
 		report.Outcome, report.Err = cluster.Stopped, cluster.ErrStopped

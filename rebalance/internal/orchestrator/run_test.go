@@ -44,7 +44,7 @@ func TestASlowConsumerOfProgressSeesTheLast(t *testing.T) {
 	})
 }
 
-// Also if the orchestrator has ended by the time that it looks again.
+// The last value arrives even if the orchestrator has exited before the consumer asks for it.
 func TestASlowConsumerOfProgressSeesTheLastOfAClosedCluster(t *testing.T) {
 	for range 32 {
 		run, orchestrator := runOf(t)
@@ -61,7 +61,7 @@ func TestASlowConsumerOfProgressSeesTheLastOfAClosedCluster(t *testing.T) {
 	}
 }
 
-func TestAConsumerOfProgressMayLeave(t *testing.T) {
+func TestAConsumerOfProgressMayStopEarly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		run, _ := runOf(t)
 		for range run.Progress() {
@@ -70,8 +70,7 @@ func TestAConsumerOfProgressMayLeave(t *testing.T) {
 	})
 }
 
-// Who waits for a rebalance hears of the orchestrator's death.
-func TestWaitersHearOfTheOrchestratorsDeath(t *testing.T) {
+func TestWaitAndStopFailIfTheOrchestratorDies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		run, orchestrator := runOf(t)
 		broken := errors.New("broken")
@@ -86,8 +85,7 @@ func TestWaitersHearOfTheOrchestratorsDeath(t *testing.T) {
 	})
 }
 
-// A command that comes just after the end fails like any later one.
-func TestACommandFindsARebalanceThatHasJustEnded(t *testing.T) {
+func TestACommandJustAfterTheEndFailsWithErrNotRunning(t *testing.T) {
 	system := actortest.NewSystem(t, actors.Options{})
 	parent := &actortest.Probe{Trap: true}
 	actortest.Do(t, parent.Start(t, system), func(c *actors.Context) error {
@@ -99,7 +97,7 @@ func TestACommandFindsARebalanceThatHasJustEnded(t *testing.T) {
 		defer close(busy)
 		c.Send(rebalance, actortest.Func(func(*actors.Context) error { <-busy; return nil }))
 		err = (&orchestrator{}).HandleInfo(c, rebalancer.Ended{PID: rebalance})
-		c.Request(rebalance, controlBackstop, rebalancer.PauseMoves{Paused: true}, controlTag{1})
+		c.Request(rebalance, controlBackstop, rebalancer.PauseMoves{Paused: true}, controlRebalance{ID: 1})
 		return err
 	})
 	var answer actors.Response
@@ -114,12 +112,11 @@ func TestACommandFindsARebalanceThatHasJustEnded(t *testing.T) {
 	assert.ErrorIs(t, controlResult(answer), cluster.ErrNotRunning)
 }
 
-// Whoever sees that a rebalance is over can read its report, and finds nothing that says it is still running.
-func TestTheDeskTurnsOverAtOnce(t *testing.T) {
+func TestTheSnapshotBecomesIdleAndGetsTheReportAtomically(t *testing.T) {
 	d := NewSnapshot()
 	run := &Run{id: "r1", state: rebalancer.NewRunState()}
 	d.began(run)
-	d.show(cluster.Rebalancing)
+	d.setState(cluster.Rebalancing)
 	d.ended(cluster.Report{ID: "another"})
 	assert.Equal(t, cluster.Rebalancing, d.View().State)
 	d.ended(cluster.Report{ID: "r1"})

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Snapshot has what can be read at any time: what the orchestrator is doing, the handles of rebalances, the last reports. Reading
-// it never waits for a process or a node. It outlives the processes.
+// Snapshot is the orchestrator's published state: what it is doing, the handles of rebalances, and the last reports. Reading it never waits
+// for a process or a node, and it survives restarts of the processes.
 type Snapshot struct {
 	mu    sync.Mutex
 	state cluster.State
@@ -36,64 +36,64 @@ const keptReports = 5
 // NewSnapshot returns the snapshot of a manager that has just started.
 func NewSnapshot() *Snapshot { return &Snapshot{state: cluster.Idle, janitorRuns: map[string]Repair{}} }
 
-// show notes what the orchestrator is doing.
-func (d *Snapshot) show(state cluster.State) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.state = state
+// setState records what the orchestrator is doing.
+func (s *Snapshot) setState(state cluster.State) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state = state
 }
 
-// retrying notes the pending retry.
-func (d *Snapshot) retrying(retry *cluster.PendingRetry) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.retry = retry
+// setRetry records the pending retry.
+func (s *Snapshot) setRetry(retry *cluster.PendingRetry) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.retry = retry
 }
 
 // began adds the handle of a rebalance.
-func (d *Snapshot) began(run *Run) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.current = run
-	d.runs = slices.Insert(d.runs, 0, run)
-	d.runs = d.runs[:min(len(d.runs), keptReports+1)]
+func (s *Snapshot) began(run *Run) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current = run
+	s.runs = slices.Insert(s.runs, 0, run)
+	s.runs = s.runs[:min(len(s.runs), keptReports+1)]
 }
 
 // ended adds a report. From then on it can be read, even if the store hangs. At the same instant the rebalance counts as over.
-func (d *Snapshot) ended(report cluster.Report) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.current != nil && d.current.id == report.ID {
-		d.current, d.state = nil, cluster.Idle
+func (s *Snapshot) ended(report cluster.Report) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.current != nil && s.current.id == report.ID {
+		s.current, s.state = nil, cluster.Idle
 	}
-	d.reports = slices.DeleteFunc(d.reports, func(r cluster.Report) bool { return r.ID == report.ID })
-	d.reports = slices.Insert(d.reports, 0, report)
-	d.reports = d.reports[:min(len(d.reports), keptReports)]
+	s.reports = slices.DeleteFunc(s.reports, func(r cluster.Report) bool { return r.ID == report.ID })
+	s.reports = slices.Insert(s.reports, 0, report)
+	s.reports = s.reports[:min(len(s.reports), keptReports)]
 }
 
-// lost notes that no rebalance is running, and none will be retried.
-func (d *Snapshot) lost() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.current, d.retry = nil, nil
+// reset records that a new orchestrator has started: no rebalance is running, and no retry is pending.
+func (s *Snapshot) reset() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current, s.retry = nil, nil
 }
 
-// JanitorEnded notes the result of a janitor run. Buckets that were not part of it stay as they are.
-func (d *Snapshot) JanitorEnded(report cluster.JanitorReport) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+// JanitorEnded records the result of a janitor run. Buckets that were not part of it stay as they are.
+func (s *Snapshot) JanitorEnded(report cluster.JanitorReport) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	run := report
 	run.Buckets = nil
 	for _, b := range report.Buckets {
-		d.janitorRuns[b.Name] = Repair{run, b}
+		s.janitorRuns[b.Name] = Repair{run, b}
 	}
 }
 
 // forgetJanitor drops the result for a bucket that has been replaced.
-func (d *Snapshot) forgetJanitor(bucket string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	delete(d.janitorRuns, bucket)
+func (s *Snapshot) forgetJanitor(bucket string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.janitorRuns, bucket)
 }
 
 // View is the snapshot's content at one moment.
@@ -118,26 +118,26 @@ type Running struct {
 }
 
 // View returns the current content.
-func (d *Snapshot) View() View {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	view := View{State: d.state, Reports: slices.Clone(d.reports), Retry: d.retry, Repairs: maps.Clone(d.janitorRuns)}
-	if run := d.current; run != nil {
+func (s *Snapshot) View() View {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	view := View{State: s.state, Reports: slices.Clone(s.reports), Retry: s.retry, Repairs: maps.Clone(s.janitorRuns)}
+	if run := s.current; run != nil {
 		view.Running = &Running{ID: run.id, Origin: run.origin, Progress: run.state.View().Progress, Keep: run.state.Keep}
 	}
 	return view
 }
 
-// now returns the handle on the current rebalance, nil if there is none.
-func (d *Snapshot) now() *Run {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.current
+// currentRun returns the handle on the current rebalance, nil if there is none.
+func (s *Snapshot) currentRun() *Run {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.current
 }
 
 // handles returns the handles of the last rebalances, newest first.
-func (d *Snapshot) handles() []*Run {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return slices.Clone(d.runs)
+func (s *Snapshot) handles() []*Run {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(s.runs)
 }

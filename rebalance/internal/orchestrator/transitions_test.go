@@ -10,13 +10,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// transitions are a machine M with effects E: how it comes to each state in which something can happen, and everything that can
-// happen to it.
+// transitions describes a machine M with effects E: the steps that lead to each of its states, and all its events.
 type transitions[M, E any] struct {
 	begin  func() M
 	states map[string]func(m M)
 	events []transition[M, E]
-	effect func(e E) string
+	effect func(m M, e E) string
 	state  func(m M) string
 }
 
@@ -25,17 +24,17 @@ type transition[M, E any] struct {
 	do   func(m M) []E
 }
 
-// check compares a file with what the machine does. It has a case for each state, and in it a line for each event that does
-// something, with the new state if it is another.
+// check compares the machine's behaviour with a file. The file has a case for each state, with a line for each event that has an effect or
+// changes the state.
 func (all transitions[M, E]) check(t *testing.T, file string) {
-	told := map[string]bool{}
+	covered := map[string]bool{}
 	datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) string {
 		name := d.Cmd
 		for _, arg := range d.CmdArgs {
 			name += " " + arg.Key
 		}
 		require.Contains(t, all.states, name)
-		told[name] = true
+		covered[name] = true
 		var table strings.Builder
 		for _, event := range all.events {
 			m := all.begin()
@@ -43,7 +42,7 @@ func (all transitions[M, E]) check(t *testing.T, file string) {
 			before := all.state(m)
 			var did []string
 			for _, effect := range event.do(m) {
-				did = append(did, all.effect(effect))
+				did = append(did, all.effect(m, effect))
 			}
 			if after := all.state(m); after != before {
 				did = append(did, "now "+after)
@@ -54,5 +53,5 @@ func (all transitions[M, E]) check(t *testing.T, file string) {
 		}
 		return table.String()
 	})
-	assert.Len(t, told, len(all.states), "states without a case")
+	assert.Len(t, covered, len(all.states), "states without a case")
 }

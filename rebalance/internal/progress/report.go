@@ -77,7 +77,17 @@ func shortenReport(r *cluster.Report) {
 	}
 }
 
-// mostTelling sorts moves: first those that were not done, then by duration.
+// WithoutMoves returns a copy of a report that only counts its moves.
+func WithoutMoves(r cluster.Report) cluster.Report {
+	r.Buckets = append([]cluster.BucketReport{}, r.Buckets...) // never null in JSON
+	for i := range r.Buckets {
+		b := &r.Buckets[i]
+		b.VBuckets, b.Omitted = nil, b.Omitted+len(b.VBuckets)
+	}
+	return r
+}
+
+// mostTelling sorts the moves that were not completed first, and then the slowest.
 func mostTelling(a, b cluster.VBucketReport) int {
 	if done := a.Outcome == cluster.MoveDone; done != (b.Outcome == cluster.MoveDone) {
 		if done {

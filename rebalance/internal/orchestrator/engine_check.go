@@ -1,0 +1,246 @@
+package orchestrator
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Before a node is added or gets another address, the manager checks that the right KV engine answers there. This file asks the engines and
+// agents; [addressFacts.decide] judges their answers.
+
+// errNoLogin refuses to remove a node's agent if only the agent could log in.
+var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, but no user and password are configured (Config.Credentials)")
+
+// checkAddressChanges checks all changes in parallel, because each may have to wait for a timeout at its old address.
+func (c *Control) checkAddressChanges(ctx context.Context, changes addressChanges) error {
+	var checks sync.WaitGroup
+	errs, planned := make([]error, len(changes)), slices.Clone(changes)
+	for i := range changes {
+		checks.Go(func() {
+			m := &changes[i]
+			errs[i] = c.checkAddressChange(ctx, m, planned)
+			if m.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.EndpointOf(m.to).Credentials.User == "" {
+				errs[i] = &cluster.NodeError{Node: m.from.Name, Err: errNoLogin}
+			}
+		})
+	}
+	checks.Wait()
+	return cmp.Or(errs...)
+}
+
+// checkAddressChange returns an error if another node's engine is at the new address. It records its findings in change.
+func (c *Control) checkAddressChange(ctx context.Context, change *addressChange, changes addressChanges) error {
+	from, to, trial := change.from, change.to, change.trial()
+	for _, other := range c.Members.All() {
+		for _, m := range changes { // compare with the addresses after the edit
+			if m.from.Name == other.Name {
+				other = m.to
+			}
+		}
+		if other.Name != from.Name && other.Addr == to.Addr {
+			return c.Engines.SameEngineError(to, other.Name)
+		}
+	}
+	givesAddr := slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.to.Addr == from.Addr })
+	takesAddr := slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
+	before, _ := c.Engines.LastSeen(from)
+	facts := addressFacts{from: from, to: to, oldID: before.Engine, exchanged: givesAddr || takesAddr}
+	if !givesAddr {
+		_, err := c.Engines.Identify(ctx, from)
+		now, _ := c.Engines.LastSeen(from)
+		if err == nil && (now.Taken == nil || from.Addr == to.Addr) && (before.Engine == "" || before.Engine == now.Engine) {
+			facts.oldAnswers, facts.oldID = true, now.Engine
+		}
+	}
+	defer c.Members.Try(trial, from.Name)()
+	defer c.Engines.Forget(trial.Name)
+	var err error
+	if change.gaveID, err = c.Engines.Identify(ctx, trial); err != nil {
+		return unreachableError(from.Name, err)
+	}
+	found, _ := c.Engines.LastSeen(trial)
+	facts.newID, facts.taken, facts.usedAsMember = found.Engine, found.Taken, found.Listed && !change.gaveID
+	oldAgent, _ := c.Router.Remote.Peer(from.Name)
+	newAgent, _ := c.Router.Remote.Peer(trial.Name)
+	change.sameAgent = newAgent.Instance != "" && newAgent.Instance == oldAgent.Instance
+	if others := lists.Exclude(c.Engines.NamesOf(found.Engine), changes.names()...); len(others) > 0 {
+		facts.sameAsMember = c.Engines.SameEngineError(to, others[0])
+	}
+	facts.mismatch, facts.unreachable = c.checkPorts(ctx, trial)
+
+	verdict, err := facts.decide()
+	if verdict == probeOldAddress {
+		there, _ := c.engineAt(ctx, probeTimeout, trial, from.Addr)
+		facts.probed, facts.oldRuns = true, there == facts.oldID
+		verdict, err = facts.decide()
+	}
+	change.sameEngine = verdict == sameEngine
+	if verdict != compareCopies {
+		return err
+	}
+	switch why, err := c.lacksCopies(ctx, from.Name, trial.Name, lists.Exclude(changes.names(), from.Name)); {
+	case err != nil:
+		return &cluster.NodeError{Node: from.Name, Err: err}
+	case why != "":
+		return &cluster.AnotherEngineError{Node: from.Name, Addr: to.Addr, Why: why}
+	}
+	return nil
+}
+
+// probeTimeout is short, because nothing usually answers at a node's old address.
+const probeTimeout = time.Second
+
+// checkPorts checks that a node's other ports lead to the engine that has answered. The manager reaches an engine through its agent or its system port,
+// but clients use its address, and the other nodes its system port. why describes a port that leads to another engine, or is "". silent has the
+// errors of the addresses that did not answer.
+func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string, silent map[string]error) {
+	var addrs []string
+	if node.Agent != "" || node.SystemAddr() != node.Addr {
+		addrs = append(addrs, node.Addr)
+	}
+	if node.Agent != "" && node.SystemAddr() != node.Addr {
+		addrs = append(addrs, node.SystemAddr())
+	}
+	is, _ := c.Engines.LastSeen(node)
+	silent = map[string]error{}
+	for _, addr := range addrs {
+		there, err := c.engineAt(ctx, nodes.IdentifyTimeout, node, addr)
+		switch {
+		case err != nil:
+			silent[addr] = err
+		case is.Engine == "" || is.Engine == there:
+		case node.Agent != "" && addr == node.Addr:
+			return "its agent is connected to a different KV engine", silent
+		default:
+			return fmt.Sprintf("its system port %d leads to a different KV engine", node.SystemPort), silent
+		}
+	}
+	return "", silent
+}
+
+// engineAt returns the ID of the engine at an address, or "". It asks through the node's agent if there is one.
+func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (string, error) {
+	text, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]byte, error) {
+		if node.Agent != "" {
+			return engine.ListAt(ctx, c.Router.Remote.Call, node.Name, addr)
+		}
+		endpoint := c.Members.EndpointOf(node)
+		endpoint.Addr = addr
+		return engine.List(ctx, endpoint)
+	})
+	var there publish.Identity
+	_ = json.Unmarshal(text, &there) // an answer that doesn't parse has no ID
+	return there.Engine, err
+}
+
+// checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be started later. But if only the system
+// port is silent, the node would count as up although nothing can replicate from it.
+func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
+	if err := c.Janitor.Alone.Check(ctx, node); err != nil {
+		return err
+	}
+	why, silent := c.checkPorts(ctx, node)
+	if why != "" {
+		return &cluster.AnotherEngineError{Node: node.Name, Addr: node.Addr, Why: why}
+	}
+	if err := silent[node.SystemAddr()]; err != nil && silent[node.Addr] == nil {
+		return unreachableError(node.Name, err)
+	}
+	return nil
+}
+
+// lacksCopies returns why the copies on the engine named at are not those of the member name, or "". It waits for a restarted engine's warm-up.
+// If the engine could also belong to one of others, it is assigned to the member whose states in the map fit its copies best.
+func (c *Control) lacksCopies(ctx context.Context, name, at string, others []string) (why string, err error) {
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return "", err
+	}
+	fits := map[string]int{}
+	for _, doc := range docs {
+		if !slices.Contains(doc.Map.Nodes(), name) {
+			continue
+		}
+		var copies map[uint16]kv.VBucketInfo
+		err := c.Warmups.Await(ctx, at, []string{doc.Name}, func(ctx context.Context) (err error) {
+			copies, err = c.copiesAt(ctx, doc, at)
+			return err
+		})
+		if err != nil {
+			return "", err
+		}
+		found := false
+		for vb, is := range copies {
+			if int(vb) >= len(doc.Map) {
+				continue
+			}
+			found = found || doc.Map[vb].Contains(name)
+			for _, node := range append(others, name) {
+				if wantedState(doc.Map[vb], node) == is.State {
+					fits[node]++
+				}
+			}
+		}
+		config, err := c.Creator.Config(ctx, doc.Name)
+		if err != nil {
+			return "", err
+		}
+		if !found && config.Kind != cluster.Ephemeral { // a restart leaves no ephemeral copies
+			return fmt.Sprintf("it has none of the node's copies of bucket %q", doc.Name), nil
+		}
+	}
+	for _, other := range others {
+		if fits[other] > fits[name] {
+			return "it has the copies of " + other, nil
+		}
+	}
+	return "", nil
+}
+
+// copiesAt asks an engine for its copies of a bucket. If the engine does not have the bucket, the bucket is created to load its files,
+// and deleted again if it is empty.
+func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) (copies map[uint16]kv.VBucketInfo, err error) {
+	config, err := c.Creator.Config(ctx, doc.Name)
+	if err != nil {
+		return nil, err
+	}
+	send := c.Guard.SendFor(nodes.Look)
+	is, err := c.Creator.Open(ctx, send, at, config)
+	if err != nil {
+		return nil, err
+	}
+	copies, err = enginecmd.Ask(ctx, send, 0, at, doc.Name, enginecmd.ReadCopies{})
+	if err == nil && !is.Found && len(copies) == 0 {
+		err = enginecmd.Tell(ctx, send, 0, at, doc.Name, enginecmd.DeleteEmpty{Bucket: doc.Name})
+	}
+	return copies, err
+}
+
+// wantedState returns the state that a node's copy should have according to a chain.
+func wantedState(chain vbmap.Chain, node string) mcbp.VBucketState {
+	switch slices.Index(chain, node) {
+	case -1:
+		return mcbp.VBucketMissing
+	case 0:
+		return mcbp.VBucketActive
+	}
+	return mcbp.VBucketReplica
+}
