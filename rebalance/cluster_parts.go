@@ -124,8 +124,8 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
 	c.planner = &planner.Planner{
-		Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers,
-		Nodes: &planner.Surveyor{Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings}, Seed: config.Seed, Log: c.log,
+		Members: c.members, Buckets: c.buckets, Workers: c.nodes.Workers, Seed: config.Seed, Log: c.log,
+		Send: c.nodes.Guard.SendFor(nodes.Survey), Creator: c.nodes.Creator, Health: c.health, Settings: &c.settings,
 	}
 	snapshot := orchestrator.NewSnapshot()
 	c.janitor = c.newJanitor(snapshot)

@@ -569,7 +569,7 @@ func documentedReport(t *testing.T) Report {
 	m.Stepped(0, StepPersist, "", after(500*time.Millisecond))
 	m.Moved(move.Progress{Done: 1, Nodes: map[string]float64{"n0": 0.5, "n3": 0.5}}, after(600*time.Millisecond))
 	m.Ended(0, nil, after(600*time.Millisecond))
-	m.Told(1, "", map[string]uint64{"n3": 30}, after(700*time.Millisecond))
+	m.Waiting(1, "", map[string]uint64{"n3": 30}, after(700*time.Millisecond))
 	cause := &MoveError{VB: 1, From: "n1", To: "n3", Step: StepBackfill, Err: &dcp.ReplicationError{
 		Producer: "n1", Consumer: "n3", Err: &dcp.CrashError{Role: dcp.RoleConsumer, Err: &dcp.UnexpectedStreamEnd{
 			VB: 1, AddOpaque: mcbp.Opaque{0xff, 0, 1, 0xff}, StreamOpaque: mcbp.Opaque{1}, Reason: mcbp.EndStateChanged,

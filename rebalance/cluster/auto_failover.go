@@ -32,7 +32,7 @@ type AutoFailoverSettings struct {
 	// RebuildAfter is the time from an automatic failover until the missing replicas are rebuilt: 1 s to 24 h, by default 1 min, or
 	// [Never], which is -1.
 	RebuildAfter Seconds `json:"rebuild_after_s,omitempty"`
-	// AddBackAfter is how long a node that was failed over automatically must have been well before it is added back automatically: 1 s to 24 h,
+	// AddBackAfter is how long a node that was failed over automatically must have been healthy before it is added back automatically: 1 s to 24 h,
 	// or [Never], which is the default. It doubles with each further failover of the node within a day. If it is set, an engine that is warming
 	// up or shutting down is not failed over before it has been down for 2 min.
 	AddBackAfter Seconds `json:"add_back_after_s,omitempty"`
@@ -54,7 +54,7 @@ type AutoFailover struct {
 	Count int `json:"count,omitempty"`
 	// Rebuild is nil unless replicas are waiting to be rebuilt, or are being rebuilt.
 	Rebuild *Rebuild `json:"rebuild,omitempty"`
-	// Warning has a line for each thing that the settings can't do in this cluster, although they seem to. A [Status] leaves it out.
+	// Warning has a line for each setting that won't have its expected effect in this cluster. A [Status] leaves it out.
 	Warning string `json:"warning,omitempty"`
 }
 
@@ -70,7 +70,7 @@ type Rebuild struct {
 // Return is the automatic add-back of a node, and the rebalance that follows it.
 type Return struct {
 	Node string `json:"node"`
-	// At is the earliest time at which it can start. It is zero while the node is not well, and while Running is set.
+	// At is the earliest time at which it can start. It is zero while the node is unhealthy, and while Running is set.
 	At      time.Time `json:"at,omitzero"`
 	Running bool      `json:"running,omitempty"`
 	// Obstacle says why the node stays out even if it is up.
@@ -86,7 +86,7 @@ type Incident struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// The steps that an operator still has to take. Empty if the incident is over.
+	// ToDo says what an operator still has to do. It is empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// BackupAttempt is what a backup command tells the manager about one bucket.
+// BackupAttempt is what a backup command reports to the manager about one bucket.
 type BackupAttempt struct {
 	// Complete is the UUID of the bucket if its documents were saved, and otherwise empty.
 	Complete string `json:"complete,omitempty"`
@@ -29,7 +29,7 @@ type Restoring struct {
 	From string `json:"from,omitempty"`
 	// Folder is the absolute path of the backups, on the machine that ran the restore. It may be empty.
 	Folder string `json:"folder,omitempty"`
-	// Buckets are those that have failed, once everything else has been restored.
+	// Buckets are those whose restore has failed. It is only set once everything else has been restored.
 	Buckets []string `json:"buckets,omitempty"`
 }
 

@@ -115,11 +115,11 @@ type SeparateBucketsError struct {
 
 func (e *SeparateBucketsError) Error() string {
 	if e.Exists {
-		return fmt.Sprintf("the cluster has a bucket %q, and %s has served a standalone bucket of the same name: copy its documents and start it with an empty --data, or leave the node out",
-			e.Bucket, strings.Join(e.Nodes, ", "))
+		return fmt.Sprintf("the cluster has a bucket %q, and %s has served a standalone bucket of the same name: "+
+			"copy its documents and start it with an empty --data, or leave the node out", e.Bucket, strings.Join(e.Nodes, ", "))
 	}
-	return fmt.Sprintf("%s have served different buckets %q without a manager: copy the documents to one of them and start the others with an empty --data, or leave the others out",
-		strings.Join(e.Nodes, " and "), e.Bucket)
+	return fmt.Sprintf("%s have served different buckets %q without a manager: "+
+		"copy the documents to one of them and start the others with an empty --data, or leave the others out", strings.Join(e.Nodes, " and "), e.Bucket)
 }
 
 // NoSuchVBucketError means that a bucket has no vbucket with this number.

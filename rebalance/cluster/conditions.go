@@ -1,10 +1,5 @@
 package cluster
 
-import (
-	"fmt"
-	"strings"
-)
-
 // Condition is a state of a whole cluster, for rebalance.Cluster.Unmet and rebalance.Cluster.Await.
 type Condition string
 
@@ -20,13 +15,13 @@ const (
 
 // Unmet is one reason why a [Condition] doesn't hold.
 type Unmet struct {
-	// Condition is Healthy or Balanced if the reason rules that out, even if the question was about Settled.
+	// Condition is the condition that the reason rules out. It may be Healthy or Balanced even if the caller asked about Settled, which includes both.
 	Condition Condition
 	// Node or Bucket is set if the reason concerns only that one.
 	Node, Bucket string
 	// VBuckets counts the bucket's vbuckets that the reason concerns; 0 if it is not about single vbuckets.
 	VBuckets int
-	// Reason says all that in a sentence, whose wording may change.
+	// Reason describes the problem in a sentence, whose wording may change.
 	Reason string
 }
 
@@ -39,14 +34,11 @@ type UnmetError struct {
 }
 
 func (e *UnmetError) Error() string {
-	reasons := []string{e.Err.Error()}
-	for _, unmet := range e.Unmet[:min(len(e.Unmet), describedProblems)] {
-		reasons = append(reasons, unmet.Reason)
+	text := "waiting for the cluster: " + e.Err.Error()
+	if len(e.Unmet) > 0 {
+		text += "; " + listed(e.Unmet, func(u Unmet) string { return u.Reason })
 	}
-	if len(e.Unmet) > describedProblems {
-		reasons = append(reasons, fmt.Sprintf("… (%d in all)", len(e.Unmet)))
-	}
-	return "waiting for the cluster: " + strings.Join(reasons, "; ")
+	return text
 }
 
 // Unwrap returns why the wait has ended.

@@ -80,7 +80,7 @@ type Config struct {
 	Throttle Throttle
 	// Management is the manager's HTTP port for clients.
 	Management Management
-	// Compaction tells nodes when to compact their files.
+	// Compaction says when nodes compact their files.
 	Compaction Compaction
 	// JanitorInterval is the time between two periodic runs of the janitor; 0 means 5 s.
 	JanitorInterval time.Duration
@@ -156,7 +156,7 @@ type RetryConfig struct {
 	MaxAttempts int
 }
 
-// Compaction tells nodes when to compact vbucket files. Engines append every change, and most never compact on their own,
+// Compaction says when nodes compact vbucket files. Engines append every change, and most never compact on their own,
 // so the files would grow forever.
 type Compaction struct {
 	// Disabled turns compaction off, for when something else compacts the files.

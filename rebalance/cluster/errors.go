@@ -130,9 +130,9 @@ func (e *NodeError) Error() string {
 	return fmt.Sprintf("node %s: %v", e.Node, e.Err)
 }
 
-// names reports whether the error's text already names the node.
+// names reports whether the error's text already names the node. Errors of this package say so with a method about, which returns that node.
 func names(err error, node string) bool {
-	switch e := err.(type) { //nolint:errorlint // only that one names the node
+	switch e := err.(type) { //nolint:errorlint // a wrapped error's node may not be in the text
 	case *kv.ConnectError:
 		return e.Node == node
 	case interface{ about() string }:
@@ -340,10 +340,10 @@ func Causes(err error) []string {
 	var causes []string
 	for err != nil {
 		cause := firstCause(err)
-		if own := ownWords(err, cause); own != "" {
+		if own := ownText(err, cause); own != "" {
 			causes = append(causes, own)
 		}
-		if cause != nil && saysAll(err, cause) {
+		if cause != nil && coversCauses(err, cause) {
 			break
 		}
 		err = cause
@@ -351,9 +351,9 @@ func Causes(err error) []string {
 	return causes
 }
 
-// saysAll reports whether an error rewords the layers below it but still ends with the root cause's text: to a person, *connection
-// refused* is one cause, however many layers the standard library wraps it in.
-func saysAll(err, cause error) bool {
+// coversCauses reports whether an error rewords the layers below it but still ends with the root cause's text. Those layers then add nothing: to a
+// person, "connection refused" is one cause, however many layers the standard library wraps it in.
+func coversCauses(err, cause error) bool {
 	if strings.HasSuffix(err.Error(), cause.Error()) {
 		return false
 	}
@@ -364,7 +364,7 @@ func saysAll(err, cause error) bool {
 }
 
 func firstCause(err error) error {
-	switch err.(type) { //nolint:errorlint // this layer alone
+	switch err.(type) { //nolint:errorlint // only this layer matters
 	case *net.OpError, *os.SyscallError, *fs.PathError, *os.LinkError:
 		return nil // an operating system error counts as a single cause
 	case *NodeDownError:
@@ -383,8 +383,8 @@ func firstCause(err error) error {
 	return nil
 }
 
-// ownWords cuts the cause's text off the end of err's. It is empty for a layer that adds nothing.
-func ownWords(err, cause error) string {
+// ownText cuts the cause's text off the end of err's. It is empty for a layer that adds nothing.
+func ownText(err, cause error) string {
 	text := err.Error()
 	if cause == nil {
 		return text
@@ -406,14 +406,13 @@ func allProblems(errs []error, vbs map[uint16]error) []error {
 }
 
 // listed spells out the first problems and counts the rest.
-func listed(errs []error) string {
-	texts := make([]string, 0, describedProblems+1)
-	for i, err := range errs {
-		if i == describedProblems {
-			texts = append(texts, fmt.Sprintf("… (%d in all)", len(errs)))
-			break
-		}
-		texts = append(texts, err.Error())
+func listed[T any](problems []T, text func(T) string) string {
+	var texts []string
+	for _, problem := range problems[:min(len(problems), describedProblems)] {
+		texts = append(texts, text(problem))
+	}
+	if len(problems) > describedProblems {
+		texts = append(texts, fmt.Sprintf("… (%d in all)", len(problems)))
 	}
 	return strings.Join(texts, "; ")
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// hold is an error that can say why a vbucket is left alone, without naming the vbucket.
+// hold is an error that can say why a vbucket is left unchanged, without naming the vbucket.
 type hold interface {
 	error
 	cause() string
@@ -169,26 +169,18 @@ const (
 	HeldOther    HoldKind = "other"
 )
 
-// KindOfHold returns the kind of reason why a vbucket is left alone.
+// KindOfHold classifies the reason why the janitor left a vbucket unchanged.
 func KindOfHold(err error) HoldKind {
-	var (
-		conflict *Conflict
-		unknown  *UnknownVBucket
-		waiting  *WaitingForNodes
-		history  *HistoryNeeded
-		stray    *OrphanedData
-		lost     *NoData
-	)
 	switch {
-	case errors.As(err, &conflict):
+	case errors.As(err, new(*Conflict)):
 		return HeldConflict
-	case errors.As(err, &unknown):
+	case errors.As(err, new(*UnknownVBucket)):
 		return HeldUnknown
-	case errors.As(err, &waiting), errors.As(err, &history):
+	case errors.As(err, new(*WaitingForNodes)), errors.As(err, new(*HistoryNeeded)):
 		return HeldWaiting
-	case errors.As(err, &stray):
+	case errors.As(err, new(*OrphanedData)):
 		return HeldOrphaned
-	case errors.As(err, &lost):
+	case errors.As(err, new(*NoData)):
 		return HeldLost
 	}
 	return HeldOther

@@ -98,7 +98,8 @@ type StoreOlderError struct {
 
 func (e *StoreOlderError) Error() string {
 	if e.Rival {
-		return fmt.Sprintf("another manager has taken over: node %s has revision %d.%d of the map of %q, but this manager's store has %d.%d; stop this manager, or stop the other one and run %s",
+		return fmt.Sprintf("another manager has taken over: node %s has revision %d.%d of the map of %q, but this manager's store has %d.%d; "+
+			"stop this manager, or stop the other one and run %s",
 			e.Node, e.Published.Generation, e.Published.Revision, e.Bucket, e.Stored.Generation, e.Stored.Revision, advice.StoreOlder(e.Bucket).Command)
 	}
 	text := fmt.Sprintf("the store is older than the cluster: node %s has revision %d.%d of the map of %q, but the store has %d.%d",

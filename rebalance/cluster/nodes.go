@@ -92,7 +92,7 @@ type NodeState string
 
 // The states of a node.
 const (
-	// NodeUnknown means that it is too early to tell: the manager has just started, the node has just been added, or see [NodeUnresolved].
+	// NodeUnknown means that it is too early to tell: the manager has just started, the node has just been added, or its name is [NodeUnresolved].
 	NodeUnknown NodeState = "unknown"
 	NodeUp      NodeState = "up"
 	NodeDown    NodeState = "down"

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"strings"
 	"time"
 )
 
@@ -141,15 +140,7 @@ func (s Stuck) String() string {
 	if len(s.Moves) == 0 {
 		return fmt.Sprintf("%s %q", s.Stage, s.Bucket)
 	}
-	texts := make([]string, 0, describedProblems+1)
-	for i, move := range s.Moves {
-		if i == describedProblems {
-			texts = append(texts, fmt.Sprintf("… (%d in all)", len(s.Moves)))
-			break
-		}
-		texts = append(texts, move.String())
-	}
-	return strings.Join(texts, "; ")
+	return listed(s.Moves, MoveStatus.String)
 }
 
 // Step is one stage of a vbucket's move.

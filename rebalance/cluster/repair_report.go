@@ -76,7 +76,7 @@ type JanitorError struct {
 }
 
 func (e *JanitorError) Error() string {
-	return fmt.Sprintf("janitor could not repair %q: %s", e.Bucket, listed(e.Errs))
+	return fmt.Sprintf("janitor could not repair %q: %s", e.Bucket, listed(e.Errs, error.Error))
 }
 
 // Unwrap returns the individual problems.
@@ -174,7 +174,7 @@ type FailoverError struct {
 }
 
 func (e *FailoverError) Error() string {
-	return fmt.Sprintf("failover of %q is not complete: %s", e.Bucket, listed(e.Errs))
+	return fmt.Sprintf("failover of %q is not complete: %s", e.Bucket, listed(e.Errs, error.Error))
 }
 
 // Unwrap returns the individual problems.
@@ -270,8 +270,8 @@ func vbucketList(vbs []uint16) string {
 type StillServing struct{ Nodes []string }
 
 func (e *StillServing) Error() string {
-	return fmt.Sprintf("failover of %s would lose data: the engine still serves clients, and the manager cannot block them while the node's agent does not answer; start the agent, or stop the engine",
-		strings.Join(e.Nodes, ", "))
+	return fmt.Sprintf("failover of %s would lose data: the engine still serves clients, and the manager cannot block them while the node's agent does not answer; "+
+		"start the agent, or stop the engine", strings.Join(e.Nodes, ", "))
 }
 
 // StillReplicating means that a copy was not promoted because its stream from a failed-over node could not be ended, so the copy may still change.

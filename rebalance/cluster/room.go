@@ -51,15 +51,16 @@ func (r NodeRoom) String() string {
 	if r.Resource == MemoryResource {
 		what = fmt.Sprintf("of memory for %q", r.Bucket)
 	}
+	needs, left := printable.Size(r.Needs), printable.Size(r.Left)
 	switch r.Verdict {
 	case RoomShort:
-		return fmt.Sprintf("%s lacks %s %s: it needs %s more and has %s left", r.Node, printable.Size(r.Needs-r.Left), what, printable.Size(r.Needs), printable.Size(r.Left))
+		return fmt.Sprintf("%s lacks %s %s: it needs %s more and has %s left", r.Node, printable.Size(r.Needs-r.Left), what, needs, left)
 	case RoomEjects:
-		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, printable.Size(r.Needs), printable.Size(r.Left))
+		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, needs, left)
 	case RoomUnknown:
-		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, printable.Size(r.Needs), what)
+		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, needs, what)
 	}
-	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, printable.Size(r.Needs), what, printable.Size(r.Left))
+	return fmt.Sprintf("%s needs %s more %s and has %s left", r.Node, needs, what, left)
 }
 
 // NoRoomError means that a rebalance was refused, because nodes have too little memory or disk for the copies that they would get. Nothing has

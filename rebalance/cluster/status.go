@@ -129,7 +129,8 @@ type MapSummary struct {
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
-	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or has no fresh proof that it keeps up. The copies are polled every 2 s.
+	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or has no fresh proof that it keeps up.
+	// The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`
 	// Moving counts the vbuckets that the current rebalance still has to move. If no rebalance is running, it counts those that a rebalance of all
 	// nodes would move. It is 0 while Planning is set, because the number is still being computed.

@@ -45,7 +45,8 @@ func Silent(nodes []string) Advice {
 
 // Lagging is for replicas that stay behind their actives, although both nodes are up.
 func Lagging(replica, active string) Advice {
-	return Advice{Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes and to the manager, and the memory and disk of %[1]s", replica, active)}
+	return Advice{Text: fmt.Sprintf("If the replicas on %s don't catch up with %s, check the network between these nodes and to the manager, "+
+		"and the memory and disk of %[1]s", replica, active)}
 }
 
 // StalledTakeover is for a move that waits in its takeover, although both nodes are up. Stopping the rebalance wouldn't end the takeover.
@@ -86,7 +87,7 @@ func Healed(nodes []string) Advice {
 	return Advice{"Repair " + And(nodes) + " and add it back, or remove it. Then rebalance, which also resets the automatic failover count", command("rebalance")}
 }
 
-// Awaited is for nodes that will be added back automatically once they are well.
+// Awaited is for nodes that will be added back automatically once they are healthy.
 func Awaited(nodes []string) Advice {
 	return Advice{Text: "Start or repair " + And(nodes) + ". The rest happens automatically"}
 }
@@ -295,7 +296,8 @@ func NotMember(name, addr, group, agent, external string, systemPort int) Advice
 
 // SettingDiffers is for a setting of a node or bucket that differs from the configuration. kind is "nodes" or "buckets".
 func SettingDiffers(kind, name, key, configured string) Advice {
-	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, "--"+strings.ReplaceAll(key, "_", "-"), configured)}
+	flag := "--" + strings.ReplaceAll(key, "_", "-")
+	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, flag, configured)}
 }
 
 // FailedOver is for a node that was failed over, and is running again or being added again.

@@ -21,10 +21,10 @@ import (
 type attempt struct {
 	nodes []string
 	// basis is the snapshot that led to the attempt, and seen describes how each node went down.
-	basis frame
+	basis facts
 	seen  []cluster.IncidentStep
-	// gentle means that a dry run comes first, so that no running operation is stopped for a failover that would be refused.
-	gentle bool
+	// dryRunFirst means that a dry run comes first, so that no running operation is stopped for a failover that would be refused.
+	dryRunFirst bool
 	// decided is called just before the failover begins.
 	decided func()
 }
@@ -34,18 +34,18 @@ func (a *attempt) request() cluster.FailoverRequest {
 	for _, step := range a.seen {
 		why = append(why, step.Text)
 	}
-	return cluster.FailoverRequest{Nodes: a.nodes, Who: who, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
+	return cluster.FailoverRequest{Nodes: a.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
 }
 
 // try runs an attempt, and returns why it was refused or failed. If the mode is "watch", it only does a dry run.
 func (s *Service) try(ctx context.Context, a *attempt) error {
-	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.gentle {
+	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.dryRunFirst {
 		if err := s.check(ctx, a); err != nil || !acts {
 			return err
 		}
 	}
-	_, err := s.Orchestrator.FailoverIf(ctx, a.request(), func(ctx context.Context, vetted error) (func(*catalog.Healing), error) {
-		return s.confirm(ctx, a, vetted)
+	_, err := s.Orchestrator.FailoverIf(ctx, a.request(), func(ctx context.Context, problem error) (func(*catalog.Healing), error) {
+		return s.confirm(ctx, a, problem)
 	})
 	return err
 }
@@ -90,16 +90,16 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 var errRecovered = errors.New("a node has come back, or the settings have changed")
 
 // confirm checks all rules again while nothing else can change the cluster. It takes a new snapshot, because querying the nodes has taken time.
-func (s *Service) confirm(ctx context.Context, a *attempt, vetted error) (func(*catalog.Healing), error) {
-	f, err := s.frame(ctx, time.Now())
+func (s *Service) confirm(ctx context.Context, a *attempt, problem error) (func(*catalog.Healing), error) {
+	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
 	if err := f.confirms(a); err != nil {
 		return nil, err
 	}
-	if vetted != nil {
-		return nil, s.withSeqnos(ctx, a, vetted)
+	if problem != nil {
+		return nil, s.withSeqnos(ctx, a, problem)
 	}
 	if err := s.findDamage(ctx, f, s.Snapshot()); err != nil {
 		return nil, err
@@ -108,11 +108,11 @@ func (s *Service) confirm(ctx context.Context, a *attempt, vetted error) (func(*
 	if len(a.seen) == 0 { // the attempt completes an earlier failover, which has already been counted
 		return nil, nil //nolint:nilnil // nothing to add
 	}
-	return func(h *catalog.Healing) { tellFailover(h, a.nodes, a.seen, f) }, nil
+	return func(h *catalog.Healing) { recordFailover(h, a.nodes, a.seen, f) }, nil
 }
 
 // confirms checks an attempt against f, a later snapshot. It first copies the fields that only the process can fill in from a.basis.
-func (f *frame) confirms(a *attempt) error {
+func (f *facts) confirms(a *attempt) error {
 	f.Unfinished = a.basis.Unfinished
 	for i, n := range f.Nodes {
 		if j := slices.IndexFunc(a.basis.Nodes, func(was node) bool { return was.Name == n.Name }); j >= 0 {
@@ -126,7 +126,7 @@ func (f *frame) confirms(a *attempt) error {
 }
 
 // rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips the copies in failed.
-func (s *Service) rebuild(ctx context.Context, f *frame, failed []planner.Copy) error {
+func (s *Service) rebuild(ctx context.Context, f *facts, failed []planner.Copy) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	order, err := f.rebuildOrder(s.Members.Active(), failed)
@@ -143,7 +143,7 @@ func (s *Service) rebuild(ctx context.Context, f *frame, failed []planner.Copy) 
 	if err := s.Planner.CheckRebuildRoom(ctx, f.Buckets, order.Rebuild, order.Avoid); err != nil {
 		return err
 	}
-	now, err := s.frame(ctx, time.Now()) // an operator may have intervened meanwhile
+	now, err := s.gatherFacts(ctx, time.Now()) // an operator may have intervened meanwhile
 	if err != nil || !now.rebuildDue() {
 		return err
 	}

@@ -61,7 +61,7 @@ var origin = time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 // stage is a cluster as its manager sees it.
 type stage struct {
 	t *testing.T
-	frame
+	facts
 	members []cluster.Node
 	machine machine
 	// pending are problems that the manager has not noticed yet, and flapping has the nodes that come and go, with their period.
@@ -97,7 +97,7 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 		return usual
 	}
 	s := &stage{t: t, pending: map[string]health.Node{}, flapping: map[string]int{}, rebuilds: cluster.Complete}
-	s.frame = frame{At: origin, State: cluster.Idle, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
+	s.facts = facts{At: origin, State: cluster.Idle, HalfIsEnough: !d.HasArg("file"), Frozen: 5 * time.Second}
 	s.Settings = settings.MergeAutoFailover(cluster.AutoFailoverSettings{
 		Mode: mode, After: cluster.Seconds(number("after", 30)), MaxNodes: number("max", 1), RebuildAfter: cluster.Seconds(number("rebuild", -1)),
 		KeepDurable: new(!d.HasArg("risk-durable")), StopRebalance: new(!d.HasArg("keep-rebalance")), DiskPeriod: cluster.Seconds(number("disk", -1)),
@@ -123,7 +123,7 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 		}
 		s.notice(second)
 		if !s.asleep {
-			s.look()
+			s.poll()
 		}
 	}
 	require.Empty(t, script)
@@ -274,8 +274,8 @@ func (s *stage) notice(second int) {
 	}
 }
 
-func (s *stage) snapshot() *frame {
-	f := s.frame
+func (s *stage) snapshot() *facts {
+	f := s.facts
 	f.Nodes = slices.Clone(f.Nodes)
 	for i, n := range f.Nodes {
 		f.Nodes[i].Heard = cmp.Or(s.pending[n.Name].Since, s.At)
@@ -283,15 +283,15 @@ func (s *stage) snapshot() *frame {
 	return &f
 }
 
-// look does what the process does.
-func (s *stage) look() {
+// poll does what the process does.
+func (s *stage) poll() {
 	f := s.snapshot()
-	if nodes := s.machine.see(f); nodes != nil {
-		s.try(&attempt{nodes: nodes, basis: *f, seen: s.machine.sightings(nodes)})
+	if nodes := s.machine.observe(f); nodes != nil {
+		s.try(&attempt{nodes: nodes, basis: *f, seen: s.machine.outageSteps(nodes)})
 	}
 	if d := s.machine.decision; d != s.told && d != nil && d.Refused != "" {
 		s.sayf("not %s: %s", strings.Join(d.Nodes, " "), d.Refused)
-		tellRefusal(&s.Healing, d, s.machine.sightings(d.Nodes))
+		recordRefusal(&s.Healing, d, s.machine.outageSteps(d.Nodes))
 	} else if d != s.told && d != nil {
 		s.sayf("fail over %s", strings.Join(d.Nodes, " "))
 	}
@@ -300,40 +300,40 @@ func (s *stage) look() {
 		endRefusal(&s.Healing, s.At, why)
 	}
 	s.bringBack()
-	if s.rebuildDue() && s.returns.holdsRebuild(&s.frame) == nil {
+	if s.rebuildDue() && s.returns.holdsRebuild(&s.facts) == nil {
 		s.rebuild()
 	}
 }
 
 // bringBack does what the process and the orchestrator do about returns.
 func (s *stage) bringBack() {
-	s.returns.see(s.snapshot())
-	for _, next := range s.returns.outlook {
+	s.returns.observe(s.snapshot())
+	for _, next := range s.returns.statuses {
 		if next.Obstacle != s.waits[next.Node] && next.Obstacle != "" {
 			s.sayf("%s stays out: %s", next.Node, next.Obstacle)
 		}
 		s.waits[next.Node] = next.Obstacle
 	}
-	if s.returns.start(&s.frame) != "" {
+	if s.returns.start(&s.facts) != "" {
 		s.State, s.until = cluster.ChangingMembers, s.At.Add(s.saving)
 	}
 	nodes := s.returns.running
 	switch {
-	case s.returns.abandons(&s.frame):
+	case s.returns.abandons(&s.facts):
 		s.sayf("%s gives way", nodes[0])
 		s.State = cluster.Idle
-		s.returns.tried(errGaveWay, s.At)
+		s.returns.tried(errPreempted, s.At)
 	case nodes == nil || s.At.Before(s.until):
 	case s.returns.preparing && s.unsaved:
 		s.sayf("the changes of %s are not saved", nodes[0])
 		s.State = cluster.Idle
 		s.returns.tried(errors.New("no room"), s.At)
-		tellNotReturned(&s.Healing, nodes[:1], s.At, errors.New("no room"))
+		recordFailedReturn(&s.Healing, nodes[:1], s.At, errors.New("no room"))
 	case s.returns.preparing:
 		if i := slices.IndexFunc(s.Away, func(n node) bool { return n.Name == nodes[0] }); i >= 0 {
 			s.Nodes, s.Away = append(s.Nodes, s.Away[i]), slices.Delete(s.Away, i, i+1)
 			doc := &catalog.ClusterDocument{Healing: s.Healing}
-			tellAddedBack(doc, nodes[0], s.returns.nodes[nodes[0]].wellSince, s.At.Add(-s.saving), s.At)
+			recordAddBack(doc, nodes[0], s.returns.nodes[nodes[0]].healthySince, s.At.Add(-s.saving), s.At)
 			s.Healing = doc.Healing
 			s.sayf("add back %s", nodes[0])
 		}
@@ -374,7 +374,7 @@ func (s *stage) try(a *attempt) {
 			s.endReturn(cluster.Stopped, &cluster.StoppedByFailover{})
 		}
 		if err == nil && len(a.seen) > 0 {
-			tellFailover(&s.Healing, a.nodes, a.seen, &s.frame)
+			recordFailover(&s.Healing, a.nodes, a.seen, &s.facts)
 		}
 		if err == nil {
 			s.failOver(a.nodes)
@@ -432,7 +432,7 @@ func (s *stage) rebuild() {
 		s.EndRebuild(s.At, rebuilt(s.Buckets))
 		return
 	}
-	report := &cluster.Report{ID: "r", Who: who, Outcome: s.rebuilds, Ended: s.At, Err: errors.New("no luck")}
+	report := &cluster.Report{ID: "r", Who: automaticOrigin, Outcome: s.rebuilds, Ended: s.At, Err: errors.New("no luck")}
 	for i, doc := range s.Buckets {
 		filled := planner.Fill(doc, s.members, order.Rebuild, order.Avoid)
 		for _, c := range s.blocked {
@@ -459,7 +459,7 @@ func (s *stage) tell() {
 			doc.Members = append(doc.Members, cluster.Member{Node: m, Membership: cluster.FailedOver})
 		}
 	}
-	for _, incident := range incidents(doc, s.returns.outlook) {
+	for _, incident := range incidents(doc, s.returns.statuses) {
 		for _, step := range incident.Steps {
 			s.said = append(s.said, fmt.Sprintf("| %s %s", step.At.Format("04:05"), step.Text))
 		}

@@ -18,8 +18,8 @@ type disks struct {
 
 type span struct{ from, until time.Time }
 
-// see records the disk failures in a snapshot, and sets BadDisk on its nodes.
-func (d *disks) see(f *frame) {
+// observe records the disk failures in a snapshot, and sets BadDisk on its nodes.
+func (d *disks) observe(f *facts) {
 	if f.Settings.DiskPeriod == cluster.Never {
 		return
 	}

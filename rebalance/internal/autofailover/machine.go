@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	// frameEvery is the usual interval between snapshots. A gap longer than frameGap suggests that the manager was suspended.
-	frameEvery = time.Second
-	frameGap   = 3 * time.Second
-	// firstWait is the initial interval between snapshots while a decision waits for nodes to answer. It doubles, up to frameEvery.
+	// pollInterval is the usual interval between snapshots. A gap longer than suspendGap suggests that the manager was suspended.
+	pollInterval = time.Second
+	suspendGap   = 3 * time.Second
+	// firstWait is the initial interval between snapshots while a decision waits for nodes to answer. It doubles, up to pollInterval.
 	firstWait = 10 * time.Millisecond
 	// steady is how long the set of down nodes must be stable, so that nodes that fail together are handled together.
 	steady = 5 * time.Second
-	// checkAgain is the longest interval between checks of the same nodes. The interval starts at frameEvery, and doubles.
-	checkAgain = 10 * time.Second
+	// maxCheckInterval is the longest interval between checks of the same nodes. The interval starts at pollInterval, and doubles.
+	maxCheckInterval = 10 * time.Second
 	// restartTime is the minimum downtime before the failover of an engine that is warming up or shutting down, and so likely to be back soon. It only
 	// applies with automatic add-back, where the After setting is usually short.
 	restartTime = 2 * time.Minute
@@ -29,7 +29,7 @@ const (
 
 // machine decides which nodes have been down for long enough, and when to check whether they can be failed over.
 type machine struct {
-	last frame
+	last facts
 	// began is when the downtime timers were last reset.
 	began time.Time
 	// since is when each suspect node last worked.
@@ -52,13 +52,13 @@ type machine struct {
 	decision *cluster.AutoFailoverDecision
 }
 
-// see processes the next snapshot, and marks bad disks in it. It returns the nodes whose failover must be checked now, or nil. Pass the result of
+// observe processes the next snapshot, and marks bad disks in it. It returns the nodes whose failover must be checked now, or nil. Pass the result of
 // the check to [machine.answered].
-func (m *machine) see(f *frame) (check []string) {
-	if m.afresh(f) {
+func (m *machine) observe(f *facts) (check []string) {
+	if m.mustReset(f) {
 		*m = machine{began: f.At, checking: m.checking}
 	}
-	m.disks.see(f)
+	m.disks.observe(f)
 	m.last = *f
 	if m.cutOff && !f.majority() {
 		return nil
@@ -88,7 +88,7 @@ func (m *machine) see(f *frame) (check []string) {
 	}
 	switch {
 	case !slices.Equal(nodes, m.checked):
-		m.pause = frameEvery
+		m.pause = pollInterval
 	case f.At.Before(m.next):
 		return nil
 	}
@@ -96,16 +96,16 @@ func (m *machine) see(f *frame) (check []string) {
 	return nodes
 }
 
-// afresh reports whether the downtime timers must be reset. A failover doesn't reset them: other nodes that are down have been down all along.
-func (m *machine) afresh(f *frame) bool {
+// mustReset reports whether the downtime timers must be reset. A failover doesn't reset them: other nodes that are down have been down all along.
+func (m *machine) mustReset(f *facts) bool {
 	all := func(node) bool { return true }
 	joined := len(lists.Exclude(f.names(all), m.last.names(all)...)) > 0
-	return f.At.Sub(m.last.At) > frameGap || joined || !reflect.DeepEqual(f.Settings, m.last.Settings) ||
+	return f.At.Sub(m.last.At) > suspendGap || joined || !reflect.DeepEqual(f.Settings, m.last.Settings) ||
 		m.last.Maintenance && !f.Maintenance || f.Count < m.last.Count
 }
 
 // follow updates when each suspect node last worked, and which nodes are down.
-func (m *machine) follow(f *frame) {
+func (m *machine) follow(f *facts) {
 	since := map[string]time.Time{}
 	for _, n := range f.Nodes {
 		at, known := m.since[n.Name]
@@ -123,8 +123,8 @@ func (m *machine) follow(f *frame) {
 	}
 	down := f.names(node.down)
 	if len(down) > 0 {
-		down = catalog.InChains(f.Buckets, down)                                     // nothing is gained by failing over a node without copies
-		down = lists.Union(down, lists.Intersect(f.names(node.down), f.addedBack())) // but include a node that is being added back: it may have joined a bucket, and would block the rebuild
+		// Nothing is gained by failing over a node without copies, unless it is being added back: it may have joined a bucket, and would block the rebuild.
+		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBack()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
 		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
@@ -205,18 +205,18 @@ func (m *machine) due() (nodes []string) {
 func (m *machine) wait() time.Duration {
 	switch left := m.dueAt().Sub(m.last.At); {
 	case len(m.down) > 0 && left > 0:
-		return min(left, frameEvery)
+		return min(left, pollInterval)
 	case len(m.awaited()) > 0:
-		return min(max(-left, firstWait), frameEvery)
+		return min(max(-left, firstWait), pollInterval)
 	}
-	return frameEvery
+	return pollInterval
 }
 
 // answered records the result of a check, including the failover if the mode is "on". It ignores a check that began before a timer reset.
 func (m *machine) answered(nodes []string, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {
-		m.next, m.pause = now.Add(m.pause), min(2*m.pause, checkAgain)
+		m.next, m.pause = now.Add(m.pause), min(2*m.pause, maxCheckInterval)
 		m.decide(nodes, err)
 	}
 }

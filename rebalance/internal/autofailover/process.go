@@ -38,8 +38,8 @@ type process struct {
 
 // The messages of the process. It also receives some cluster events.
 type (
-	frameDue struct{}
-	probed   struct {
+	pollDue struct{}
+	probed  struct {
 		probe     *probe
 		witnesses []string
 	}
@@ -63,28 +63,28 @@ type (
 
 func (p *process) Init(c *actors.Context) error {
 	p.decision.Store(nil)
-	p.outlook.Store(nil)
+	p.statuses.Store(nil)
 	p.Events.Forward(c.Self(), func(e cluster.Event) any {
 		switch e.(type) {
 		case cluster.NodeChanged:
-			return frameDue{}
+			return pollDue{}
 		case cluster.FailoverEnded, cluster.RebalanceStarted, cluster.RebalanceEnded:
 			return e
 		}
 		return nil
 	})
-	p.timer = c.SendAfter(0, frameDue{})
+	p.timer = c.SendAfter(0, pollDue{})
 	return nil
 }
 
 func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	now := c.Clock().Now()
 	switch m := msg.(type) {
-	case frameDue:
-		p.look(c, now)
+	case pollDue:
+		p.poll(c, now)
 	case probed:
 		if m.probe.answered(m.witnesses) {
-			p.look(c, now)
+			p.poll(c, now)
 		}
 	case decided:
 		p.machine.decide(m.nodes, nil)
@@ -96,7 +96,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		if m.err == nil {
 			p.announce(c) // announce it now, because the next snapshot clears the decision
-			p.look(c, now)
+			p.poll(c, now)
 		}
 	case rebuildTried:
 		if errors.Is(m.err, errOnlyFailedLeft) {
@@ -105,12 +105,12 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			break
 		}
 		p.schedule.rebuildTried(m.err, now)
-		p.hinder(m.err)
+		p.setObstacle(m.err)
 	case returnTried:
 		p.returns.tried(m.err, now)
-		if m.err != nil && !errors.Is(m.err, errGaveWay) {
+		if m.err != nil && !errors.Is(m.err, errPreempted) {
 			p.log.Warn("node_not_added_back", "node", m.node, "err", m.err)
-			p.record(c, func(h *catalog.Healing) { tellNotReturned(h, []string{m.node}, now, m.err) })
+			p.record(c, func(h *catalog.Healing) { recordFailedReturn(h, []string{m.node}, now, m.err) })
 		}
 	case edited:
 		if m.err != nil {
@@ -120,7 +120,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		p.edits = p.edits[m.edits:]
 		p.save(c)
 	case cluster.Event:
-		p.hear(c, m)
+		p.handleEvent(c, m)
 	default:
 		return p.Base.HandleInfo(c, msg)
 	}
@@ -128,11 +128,11 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// look takes a snapshot, and starts whatever is due.
-func (p *process) look(c *actors.Context, now time.Time) {
+// poll takes a snapshot, and starts whatever is due.
+func (p *process) poll(c *actors.Context, now time.Time) {
 	p.timer.Stop()
-	defer func() { p.timer = c.SendAfter(p.machine.wait(), frameDue{}) }()
-	f, err := p.frame(c.Ctx(), now)
+	defer func() { p.timer = c.SendAfter(p.machine.wait(), pollDue{}) }()
+	f, err := p.gatherFacts(c.Ctx(), now)
 	if err != nil {
 		p.log.Warn("buckets_unreadable", "err", err)
 		return
@@ -144,14 +144,14 @@ func (p *process) look(c *actors.Context, now time.Time) {
 		for _, order := range p.schedule.findWitnesses(f) {
 			c.Go(func(ctx context.Context) any { return probed{order.probe, p.probe(ctx, order.node, order.agents)} })
 		}
-		if nodes := p.machine.see(f); nodes != nil {
+		if nodes := p.machine.observe(f); nodes != nil {
 			p.begin(c, f, nodes)
 		} else if awaited := p.machine.awaited(); len(awaited) > 0 {
 			health.CheckNow(c.System(), awaited)
 		}
 	}
-	p.returns.see(f)
-	defer func() { p.outlook.Store(new(slices.Clone(p.returns.outlook))) }()
+	p.returns.observe(f)
+	defer func() { p.statuses.Store(new(slices.Clone(p.returns.statuses))) }()
 	if p.returns.abandons(f) {
 		p.abandon()
 	}
@@ -165,38 +165,38 @@ func (p *process) look(c *actors.Context, now time.Time) {
 		p.beginReturn(c, f)
 	}
 	if err := p.returns.holdsRebuild(f); err != nil && f.rebuildDue() {
-		p.hinder(err)
+		p.setObstacle(err)
 		return
 	}
 	switch p.schedule.nextStep(f, p.machine.checking) {
 	case keepWaiting:
 	case noRebuild:
-		p.hinder(nil)
-	case hindered:
-		p.hinder(f.rebuildObstacle())
+		p.setObstacle(nil)
+	case rebuildBlocked:
+		p.setObstacle(f.rebuildObstacle())
 	case startRebuild:
 		failed := slices.Clone(p.schedule.failed)
 		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f, failed)} })
 	}
 }
 
-func (p *process) begin(c *actors.Context, f *frame, nodes []string) {
+func (p *process) begin(c *actors.Context, f *facts, nodes []string) {
 	self := c.Self()
 	a := &attempt{
-		nodes: nodes, basis: *f, seen: p.machine.sightings(nodes), decided: func() { self.Send(decided{nodes}) },
-		gentle: f.State != cluster.Idle || f.Retrying || p.machine.decision != nil,
+		nodes: nodes, basis: *f, seen: p.machine.outageSteps(nodes), decided: func() { self.Send(decided{nodes}) },
+		dryRunFirst: f.State != cluster.Idle || f.Retrying || p.machine.decision != nil,
 	}
 	c.Go(func(ctx context.Context) any { return tried{nodes, p.try(ctx, a)} })
 }
 
 // beginReturn adds a node back if that is due.
-func (p *process) beginReturn(c *actors.Context, f *frame) {
+func (p *process) beginReturn(c *actors.Context, f *facts) {
 	name := p.returns.start(f)
 	if name == "" {
 		return
 	}
-	nodes, wellSince := p.returns.running, p.returns.nodes[name].wellSince
-	p.abandon = workercmd.Go(c, func(ctx context.Context) any { return returnTried{name, p.bringBack(ctx, f, nodes, wellSince)} })
+	nodes, healthySince := p.returns.running, p.returns.nodes[name].healthySince
+	p.abandon = workercmd.Go(c, func(ctx context.Context) any { return returnTried{name, p.bringBack(ctx, f, nodes, healthySince)} })
 }
 
 // announce logs and publishes the decision if it is new, and records a refusal as an incident.
@@ -207,13 +207,13 @@ func (p *process) announce(c *actors.Context) {
 	}
 	p.log.Warn("auto_failover_decided", "nodes", d.Nodes, "refused", string(d.Refused), "reason", d.Reason)
 	p.Events.Publish(*d)
-	if seen := p.machine.sightings(d.Nodes); d.Refused != "" && p.machine.last.Settings.Mode == cluster.AutoFailoverOn {
-		p.record(c, func(h *catalog.Healing) { tellRefusal(h, d, seen) })
+	if seen := p.machine.outageSteps(d.Nodes); d.Refused != "" && p.machine.last.Settings.Mode == cluster.AutoFailoverOn {
+		p.record(c, func(h *catalog.Healing) { recordRefusal(h, d, seen) })
 	}
 }
 
-// hinder sets the reason why the rebuild is waiting, and logs it if it has changed. nil clears it.
-func (p *process) hinder(err error) {
+// setObstacle sets the reason why the rebuild is waiting, and logs it if it has changed. nil clears it.
+func (p *process) setObstacle(err error) {
 	if err == nil {
 		p.obstacle.Store(nil)
 	} else if before := p.obstacle.Swap(new(err.Error())); before == nil || *before != err.Error() {
@@ -221,20 +221,20 @@ func (p *process) hinder(err error) {
 	}
 }
 
-// hear updates the incidents and pending work when a failover ends, or a rebalance starts or ends.
-func (p *process) hear(c *actors.Context, event cluster.Event) {
+// handleEvent updates the incidents and pending work when a failover ends, or a rebalance starts or ends.
+func (p *process) handleEvent(c *actors.Context, event cluster.Event) {
 	switch e := event.(type) {
 	case cluster.FailoverEnded:
-		if e.Report.Who == who {
+		if e.Report.Who == automaticOrigin {
 			p.record(c, func(h *catalog.Healing) { h.AddFailoverStep(e.Report.Ended, outcome(&e.Report)) })
 		}
 	case cluster.RebalanceStarted:
 		active := p.Members.Active()
 		p.record(c, func(h *catalog.Healing) {
 			switch e.Who {
-			case who:
+			case automaticOrigin:
 				h.AddFailoverStep(e.At, "rebalance "+e.ID+" has begun to rebuild the replicas")
-			case whoReturns:
+			case addBackOrigin:
 			default:
 				h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
 				for _, n := range active { // the operator's rebalance also replaces any add-back rebalance
@@ -245,14 +245,14 @@ func (p *process) hear(c *actors.Context, event cluster.Event) {
 	case cluster.RebalanceEnded:
 		docs, err := p.Buckets.List(c.Ctx())
 		allBuckets := err == nil && len(e.Report.Buckets) >= len(docs)
-		if e.Report.Who == whoReturns {
+		if e.Report.Who == addBackOrigin {
 			nodes, basis := p.returns.ended(&e.Report), p.returns.basis
 			p.record(c, func(h *catalog.Healing) { returnEnded(h, &basis, &e.Report, nodes, allBuckets) })
 			return
 		}
-		allWell := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
-		goesOn := p.schedule.ended(&e.Report)
-		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allWell, goesOn) })
+		allHealthy := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
+		continues := p.schedule.ended(&e.Report)
+		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allHealthy, continues) })
 	}
 }
 

@@ -33,13 +33,13 @@ func (d dates) rebuildAt(s cluster.AutoFailoverSettings, pending *catalog.Pendin
 }
 
 // rebuildDue reports whether a rebuild should start now, unless there is an obstacle.
-func (f *frame) rebuildDue() bool {
+func (f *facts) rebuildDue() bool {
 	at := f.Dates.rebuildAt(f.Settings, f.Rebuild)
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 
-// unwell returns the nodes that buckets need, and that are not up.
-func (f *frame) unwell() []string {
+// unhealthy returns the nodes that buckets need, and that are not up or whose agents don't answer.
+func (f *facts) unhealthy() []string {
 	return f.names(func(n node) bool {
 		needed := slices.ContainsFunc(f.Buckets, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 		return needed && (!n.up() || !n.Connected)
@@ -47,14 +47,14 @@ func (f *frame) unwell() []string {
 }
 
 // rebuildObstacle returns why a rebuild has to wait, or nil. Adding load to an unhealthy cluster could bring down more nodes.
-func (f *frame) rebuildObstacle() error {
-	switch unwell := f.unwell(); {
+func (f *facts) rebuildObstacle() error {
+	switch unhealthy := f.unhealthy(); {
 	case f.Maintenance:
 		return errors.New("a maintenance window is open")
 	case f.Held != nil:
 		return f.Held
-	case len(unwell) > 0:
-		return fmt.Errorf("not all remaining nodes are up: %s", strings.Join(unwell, ", "))
+	case len(unhealthy) > 0:
+		return fmt.Errorf("not all remaining nodes are up: %s", strings.Join(unhealthy, ", "))
 	case len(f.Unfinished) > 0:
 		return fmt.Errorf("the failover of %s is not complete", strings.Join(f.Unfinished, ", "))
 	case f.State != cluster.Idle:
@@ -68,9 +68,9 @@ var errOnlyFailedLeft = errors.New("only replicas that have failed are left to b
 
 // rebuildOrder returns the next part of the rebuild, which leaves out full nodes and the copies that have failed. Its Rebuild is
 // [planner.NoRebuild] if the rebuild is done.
-func (f *frame) rebuildOrder(members []cluster.Node, failed []planner.Copy) (rebalancer.Order, error) {
+func (f *facts) rebuildOrder(members []cluster.Node, failed []planner.Copy) (rebalancer.Order, error) {
 	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing })
-	order := rebalancer.Order{Request: cluster.Request{Who: who, Reason: "to rebuild the replicas"}, Avoid: planner.Avoid{Nodes: full, Copies: failed}}
+	order := rebalancer.Order{Request: cluster.Request{Who: automaticOrigin, Reason: "to rebuild the replicas"}, Avoid: planner.Avoid{Nodes: full, Copies: failed}}
 	order.Avoid.Leaving = f.Leaving.Emptying()
 	possible := func(avoid planner.Avoid) bool {
 		which, _ := planner.NextRebuild(f.Buckets, members, avoid)
@@ -108,12 +108,12 @@ func retryLater(h *catalog.Healing, at time.Time, cause error) {
 	}
 }
 
-// rebalanceEnded updates the state after any rebalance. allWell means that it has covered all buckets, and that all active members are up.
-// goesOn is the result of [schedule.ended].
-func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell, goesOn bool) {
+// rebalanceEnded updates the state after any rebalance. allHealthy means that it has covered all buckets, and that all active members are up.
+// continues is the result of [schedule.ended].
+func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues bool) {
 	switch {
-	case r.Who != who:
-		if r.Outcome == cluster.Complete && r.Type != cluster.GracefulFailoverType && allWell && h.Count > 0 {
+	case r.Who != automaticOrigin:
+		if r.Outcome == cluster.Complete && r.Type != cluster.GracefulFailoverType && allHealthy && h.Count > 0 {
 			h.Count = 0
 			h.AddFailoverStep(r.Ended, "a rebalance is complete, which has reset the count")
 		}
@@ -122,7 +122,7 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allWell, goesOn bool)
 		h.AddFailoverStep(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 	case r.Outcome != cluster.Failed:
 		h.EndRebuild(r.Ended, "the rebuild was stopped, so the replicas are left to the next rebalance")
-	case goesOn:
+	case continues:
 		h.AddFailoverStep(r.Ended, fmt.Sprintf("a replica could not be built, so the rebuild goes on with other nodes and vbuckets: %v", r.Err))
 	default:
 		retryLater(h, r.Ended, r.Err)

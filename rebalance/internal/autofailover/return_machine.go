@@ -31,22 +31,22 @@ type returnMachine struct {
 	preparing bool
 	// basis is the stored state at the start of that attempt.
 	basis catalog.Healing
-	// outlook has the status of each pending return.
-	outlook []cluster.Return
+	// statuses has the status of each pending return.
+	statuses []cluster.Return
 }
 
 // returning is a node whose return is pending.
 type returning struct {
-	// failedOver is the time of the failover, and identifies it. wellSince is zero while the node is unhealthy.
-	failedOver, wellSince time.Time
+	// failedOver is the time of the failover, and identifies it. healthySince is zero while the node is unhealthy.
+	failedOver, healthySince time.Time
 	// failures counts the failed attempts, cause is the last error, and retry is the earliest time for the next attempt.
 	failures int
 	cause    error
 	retry    time.Time
 }
 
-// well reports whether a node is fit to take data: it is neither down, full nor flapping.
-func (n node) well() bool { return n.up() && n.Problem == "" && n.Connected }
+// healthy reports whether a node is fit to take data: it is neither down, full nor flapping.
+func (n node) healthy() bool { return n.up() && n.Problem == "" && n.Connected }
 
 // addsBack reports whether nodes are added back automatically.
 func addsBack(s cluster.AutoFailoverSettings) bool {
@@ -62,10 +62,10 @@ func delayOf(s cluster.AutoFailoverSettings, p catalog.PendingReturn) time.Durat
 	return delay
 }
 
-// see processes the next snapshot, and updates m.outlook.
-func (m *returnMachine) see(f *frame) {
-	known, suspended := m.nodes, f.At.Sub(m.seen) > frameGap
-	m.seen, m.nodes, m.outlook = f.At, map[string]*returning{}, nil
+// observe processes the next snapshot, and updates m.statuses.
+func (m *returnMachine) observe(f *facts) {
+	known, suspended := m.nodes, f.At.Sub(m.seen) > suspendGap
+	m.seen, m.nodes, m.statuses = f.At, map[string]*returning{}, nil
 	if !addsBack(f.Settings) {
 		return
 	}
@@ -77,15 +77,15 @@ func (m *returnMachine) see(f *frame) {
 		m.nodes[p.Node] = r
 		next := cluster.Return{Node: p.Node, Running: slices.Contains(m.running, p.Node)}
 		switch {
-		case !n.well():
-			r.wellSince = time.Time{}
-		case r.wellSince.IsZero() || suspended:
-			r.wellSince = f.At
+		case !n.healthy():
+			r.healthySince = time.Time{}
+		case r.healthySince.IsZero() || suspended:
+			r.healthySince = f.At
 		}
 		switch {
 		case next.Running:
-		case n.well():
-			next.At = latest(r.wellSince.Add(delayOf(f.Settings, p)), r.retry)
+		case n.healthy():
+			next.At = latest(r.healthySince.Add(delayOf(f.Settings, p)), r.retry)
 			if err := cmp.Or(f.returnObstacle(p), r.cause); err != nil {
 				next.Obstacle = err.Error()
 			}
@@ -95,40 +95,40 @@ func (m *returnMachine) see(f *frame) {
 		if err := f.damage(p); err != nil && !next.Running {
 			next.Obstacle, next.Manual = err.Error(), true
 		}
-		m.outlook = append(m.outlook, next)
+		m.statuses = append(m.statuses, next)
 	}
 }
 
-// start returns the node to add back now, or "". Call it after see, unless a failover or rebuild is starting, and pass the attempt's result to tried.
-func (m *returnMachine) start(f *frame) string {
+// start returns the node to add back now, or "". Call it after observe, unless a failover or rebuild is starting, and pass the attempt's result to tried.
+func (m *returnMachine) start(f *facts) string {
 	if m.running != nil || m.preparing || f.State != cluster.Idle {
 		return ""
 	}
-	for i, next := range m.outlook {
+	for i, next := range m.statuses {
 		if next.At.IsZero() || f.At.Before(next.At) || f.returnObstacle(f.Returns[i]) != nil {
 			continue
 		}
 		// Include the other nodes that have been added back, or the rebalance would be refused because of their diverged copies.
-		others := lists.Intersect(f.addedBack(), f.names(node.well))
+		others := lists.Intersect(f.addedBack(), f.names(node.healthy))
 		m.running, m.preparing, m.basis = lists.Union([]string{next.Node}, others), true, f.Healing
-		m.outlook[i] = cluster.Return{Node: next.Node, Running: true}
+		m.statuses[i] = cluster.Return{Node: next.Node, Running: true}
 		return next.Node
 	}
 	return ""
 }
 
 // abandons reports whether to cancel the running attempt, which blocks failovers and the janitor while it saves diverged changes.
-func (m *returnMachine) abandons(f *frame) bool {
-	return m.preparing && (f.Maintenance || len(f.unwell()) > 0)
+func (m *returnMachine) abandons(f *facts) bool {
+	return m.preparing && (f.Maintenance || len(f.unhealthy()) > 0)
 }
 
-// errGaveWay ends an attempt without counting it as a failure: something more urgent has come up, or an operator has intervened.
-var errGaveWay = errors.New("the return has given way")
+// errPreempted ends an attempt without counting it as a failure: something more urgent has come up, or an operator has intervened.
+var errPreempted = errors.New("the add-back was preempted")
 
 // tried records the result of an attempt. After a success, the rebalance has started, and may even have ended.
 func (m *returnMachine) tried(err error, now time.Time) {
 	switch m.preparing = false; {
-	case errors.Is(err, errGaveWay):
+	case errors.Is(err, errPreempted):
 		m.running = nil
 	case err != nil:
 		m.failed(err, now)
@@ -157,9 +157,9 @@ func (m *returnMachine) failed(err error, now time.Time) {
 }
 
 // holdsRebuild returns why a rebuild that is due should wait, or nil.
-func (m *returnMachine) holdsRebuild(f *frame) error {
+func (m *returnMachine) holdsRebuild(f *facts) error {
 	limit := f.Dates.rebuildAt(f.Settings, f.Rebuild).Add(rebuildYields)
-	for _, next := range m.outlook {
+	for _, next := range m.statuses {
 		if f.member(next.Node).Loading && f.At.After(limit) { // a warm-up may take hours
 			continue
 		}
@@ -171,7 +171,7 @@ func (m *returnMachine) holdsRebuild(f *frame) error {
 }
 
 // member returns an active or a failed-over member.
-func (f *frame) member(name string) node {
+func (f *facts) member(name string) node {
 	all := slices.Concat(f.Nodes, f.Away)
 	if i := slices.IndexFunc(all, func(n node) bool { return n.Name == name }); i >= 0 {
 		return all[i]
@@ -180,12 +180,12 @@ func (f *frame) member(name string) node {
 }
 
 // addedBack returns the nodes that were added back automatically, but not rebalanced in yet. They still count towards max_nodes.
-func (f *frame) addedBack() []string {
+func (f *facts) addedBack() []string {
 	return f.names(func(n node) bool { return f.Expects(n.Name) })
 }
 
 // damage returns why a node's return needs an operator, or nil.
-func (f *frame) damage(p catalog.PendingReturn) error {
+func (f *facts) damage(p catalog.PendingReturn) error {
 	// Once the node has been added back, ignore losses of changes made after its failover: its old copies can't have those changes.
 	addedBack := slices.Contains(f.addedBack(), p.Node)
 	mayHave := func(loss cluster.PossibleLoss) bool {
@@ -208,7 +208,7 @@ func (f *frame) damage(p catalog.PendingReturn) error {
 }
 
 // returnObstacle returns why a healthy node can't be added back yet, or nil.
-func (f *frame) returnObstacle(p catalog.PendingReturn) error {
+func (f *facts) returnObstacle(p catalog.PendingReturn) error {
 	switch err := f.damage(p); {
 	case err != nil:
 		return err
@@ -221,8 +221,8 @@ func (f *frame) returnObstacle(p catalog.PendingReturn) error {
 }
 
 // returnOrder returns the order for the rebalance that moves vbuckets back to nodes.
-func (f *frame) returnOrder(nodes []string) rebalancer.Order {
-	order := rebalancer.Order{Request: cluster.Request{Who: whoReturns, Reason: "to restore the placement"}}
+func (f *facts) returnOrder(nodes []string) rebalancer.Order {
+	order := rebalancer.Order{Request: cluster.Request{Who: addBackOrigin, Reason: "to restore the placement"}}
 	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
 	for _, doc := range f.Buckets {
 		for _, p := range f.Returns {

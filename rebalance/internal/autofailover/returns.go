@@ -14,15 +14,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// whoReturns is the origin of the rebalance after an automatic add-back.
-const whoReturns = "automatic add-back"
+// addBackOrigin is the origin of the rebalance after an automatic add-back.
+const addBackOrigin = "automatic add-back"
 
 // bringBack saves the diverged changes of nodes[0], adds it back, and starts the rebalance for all of the nodes. It runs outside the mailbox.
-func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, wellSince time.Time) (err error) {
+func (s *Service) bringBack(ctx context.Context, basis *facts, nodes []string, healthySince time.Time) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() != nil || errors.Is(err, cluster.ErrRebalanceRunning) || errors.Is(err, cluster.ErrFailoverRunning) ||
 			errors.Is(err, cluster.ErrMembersChanging) {
-			err = errGaveWay
+			err = errPreempted
 		}
 	}()
 	name := nodes[0]
@@ -35,7 +35,7 @@ func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, w
 			running, cancel := context.WithCancel(running)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
-			return s.addBack(running, name, wellSince)
+			return s.addBack(running, name, healthySince)
 		})
 		if err != nil {
 			return err
@@ -56,22 +56,22 @@ func (s *Service) bringBack(ctx context.Context, basis *frame, nodes []string, w
 }
 
 // stillReturning takes a snapshot, and checks the rules again. The orchestrator checks for itself whether it is busy.
-func (s *Service) stillReturning(ctx context.Context, nodes []string) (*frame, error) {
-	f, err := s.frame(ctx, time.Now())
+func (s *Service) stillReturning(ctx context.Context, nodes []string) (*facts, error) {
+	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
 	f.State = cluster.Idle
 	for _, name := range nodes {
 		if !f.Expects(name) || !addsBack(f.Settings) || f.returnObstacle(f.Return(name)) != nil {
-			return nil, errGaveWay
+			return nil, errPreempted
 		}
 	}
 	return f, nil
 }
 
 // addBack runs while nothing else can change the cluster. The node stays failed over unless all its diverged changes are saved.
-func (s *Service) addBack(ctx context.Context, name string, wellSince time.Time) error {
+func (s *Service) addBack(ctx context.Context, name string, healthySince time.Time) error {
 	f, err := s.stillReturning(ctx, []string{name})
 	if err != nil {
 		return err
@@ -94,7 +94,7 @@ func (s *Service) addBack(ctx context.Context, name string, wellSince time.Time)
 			return err
 		}
 		doc.Members[i].Membership = cluster.Active
-		tellAddedBack(doc, name, wellSince, began, f.At)
+		recordAddBack(doc, name, healthySince, began, f.At)
 		return nil
 	})
 	if err == nil {
@@ -104,26 +104,26 @@ func (s *Service) addBack(ctx context.Context, name string, wellSince time.Time)
 }
 
 // bucketsFor returns the buckets that a node returns to.
-func (f *frame) bucketsFor(name string) []store.BucketDoc {
+func (f *facts) bucketsFor(name string) []store.BucketDoc {
 	order := f.returnOrder([]string{name})
 	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return order.Returning[doc.Name] == nil })
 }
 
-// tellAddedBack records a node's return in the incident of its failover. began is when the manager started to save the node's diverged changes.
-func tellAddedBack(doc *catalog.ClusterDocument, name string, wellSince, began, now time.Time) {
+// recordAddBack records a node's return in the incident of its failover. began is when the manager started to save the node's diverged changes.
+func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, began, now time.Time) {
 	h := &doc.Healing
-	h.AddReturnStep(name, wellSince, name+" came back")
+	h.AddReturnStep(name, healthySince, name+" came back")
 	for _, saved := range slices.Backward(doc.Saved) {
 		if saved.Node == name && h.Return(name).Precedes(saved.At) {
 			h.AddReturnStep(name, saved.At, saved.String())
 		}
 	}
-	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(wellSince).Round(time.Second)))
-	h.SortReturn(name, wellSince, now)
+	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(healthySince).Round(time.Second)))
+	h.SortReturn(name, healthySince, now)
 }
 
-// tellNotReturned records why an attempt has failed.
-func tellNotReturned(h *catalog.Healing, nodes []string, at time.Time, cause error) {
+// recordFailedReturn records why an attempt has failed.
+func recordFailedReturn(h *catalog.Healing, nodes []string, at time.Time, cause error) {
 	for _, name := range nodes {
 		h.AddReturnStep(name, at, fmt.Sprintf("the return of %s has failed, and will be tried again: %s", name, strings.TrimPrefix(cause.Error(), "rebalance: ")))
 	}
@@ -140,7 +140,7 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, a
 	case len(nodes) == 0, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebalance will be restarted if it is needed
 		return
 	case r.Outcome == cluster.Failed:
-		tellNotReturned(h, nodes, r.Ended, r.Err)
+		recordFailedReturn(h, nodes, r.Ended, r.Err)
 		return
 	}
 	for _, name := range nodes {
@@ -160,7 +160,7 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, a
 }
 
 // expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count unless they are counted already.
-func expectReturns(h *catalog.Healing, nodes []string, f *frame) {
+func expectReturns(h *catalog.Healing, nodes []string, f *facts) {
 	h.Count += len(lists.Exclude(nodes, f.addedBack()...))
 	for _, name := range nodes {
 		var without []string

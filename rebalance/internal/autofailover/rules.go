@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// frame is a snapshot of the cluster's state.
-type frame struct {
+// facts are a snapshot of the cluster's state.
+type facts struct {
 	At       time.Time
 	Settings cluster.AutoFailoverSettings
 	// Nodes are the active members.
@@ -76,7 +76,7 @@ func (n node) down() bool {
 
 func (n node) up() bool { return n.State == cluster.NodeUp && !n.BadDisk }
 
-func (f *frame) names(which func(node) bool) (names []string) {
+func (f *facts) names(which func(node) bool) (names []string) {
 	for _, n := range f.Nodes {
 		if which(n) {
 			names = append(names, n.Name)
@@ -86,7 +86,7 @@ func (f *frame) names(which func(node) bool) (names []string) {
 }
 
 // majority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
-func (f *frame) majority() bool {
+func (f *facts) majority() bool {
 	up, down := len(f.names(node.up)), len(f.names(node.suspect))
 	return up > down || up == down && f.HalfIsEnough
 }
@@ -105,14 +105,14 @@ func refuse(kind cluster.AutoFailoverRefusal, format string, args ...any) error 
 
 // kindOf classifies the error from a check.
 func kindOf(err error) cluster.AutoFailoverRefusal {
-	if r := new(refusal); errors.As(err, &r) {
+	if r, ok := errors.AsType[*refusal](err); ok {
 		return r.kind
 	}
 	return cluster.RefusalOf(err)
 }
 
 // refusal returns why nodes must not be failed over, or nil. It only uses the snapshot.
-func (f *frame) refusal(nodes []string) error {
+func (f *facts) refusal(nodes []string) error {
 	added := len(lists.Exclude(nodes, lists.Union(f.Unfinished, f.addedBack())...))
 	switch {
 	case f.Maintenance:
@@ -132,7 +132,7 @@ func (f *frame) refusal(nodes []string) error {
 }
 
 // otherCopies refuses a failover unless each affected vbucket has other copies, and all of them are up.
-func (f *frame) otherCopies(nodes []string) error {
+func (f *facts) otherCopies(nodes []string) error {
 	up, gone := f.names(node.up), lists.Union(nodes, f.Unfinished)
 	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
 	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull })
@@ -163,7 +163,7 @@ func (f *frame) otherCopies(nodes []string) error {
 }
 
 // busy returns why a failover has to wait for the orchestrator.
-func (f *frame) busy() error {
+func (f *facts) busy() error {
 	switch {
 	case f.State == cluster.FailingOver:
 		return refuse(cluster.RefusedBusy, "another failover is running")

@@ -37,14 +37,14 @@ type probeOrder struct {
 
 // findWitnesses sets the witnesses of nodes whose agents are silent, and returns the probes to start. Probes begin before such a node counts as
 // down, because they take time.
-func (s *schedule) findWitnesses(f *frame) (start []probeOrder) {
+func (s *schedule) findWitnesses(f *facts) (start []probeOrder) {
 	probes := map[string]*probe{}
 	for i, n := range f.Nodes {
 		if n.Connected && n.Problem != cluster.NodeNoAgent || !n.HasAgent {
 			continue
 		}
 		// A single witness may have a fault in its own network.
-		if f.Nodes[i].Witnesses = f.hearers(n.Name); len(f.Nodes[i].Witnesses) > 1 || f.Buckets == nil {
+		if f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name); len(f.Nodes[i].Witnesses) > 1 || f.Buckets == nil {
 			continue
 		}
 		is := cmp.Or(s.probes[n.Name], new(probe))
@@ -71,12 +71,12 @@ type rebuildStep int
 const (
 	noRebuild rebuildStep = iota
 	keepWaiting
-	hindered // blocked by [frame.rebuildObstacle]
+	rebuildBlocked // blocked by [facts.rebuildObstacle]
 	startRebuild
 )
 
 // nextStep decides what to do about the rebuild. checking means that a failover is being checked, which takes priority.
-func (s *schedule) nextStep(f *frame, checking bool) rebuildStep {
+func (s *schedule) nextStep(f *facts, checking bool) rebuildStep {
 	switch {
 	case f.Rebuild == nil:
 		s.failed = nil
@@ -86,7 +86,7 @@ func (s *schedule) nextStep(f *frame, checking bool) rebuildStep {
 	case s.starting || checking || f.At.Before(s.nextRebuild):
 		return keepWaiting
 	case f.rebuildObstacle() != nil:
-		return hindered
+		return rebuildBlocked
 	}
 	s.starting = true
 	return startRebuild
@@ -99,16 +99,16 @@ func (s *schedule) rebuildTried(err error, now time.Time) {
 	}
 }
 
-// mostFailed is how many copies may fail before the rebuild backs off. That many failures suggest a common cause.
-const mostFailed = 16
+// maxFailed is how many copies may fail before the rebuild backs off. That many failures suggest a common cause.
+const maxFailed = 16
 
 // ended handles the end of any rebalance. It reports whether this was a failed rebuild that should continue at once, skipping the failed copy.
-func (s *schedule) ended(r *cluster.Report) (goesOn bool) {
-	if r.Who != who || r.Outcome != cluster.Failed {
+func (s *schedule) ended(r *cluster.Report) (continues bool) {
+	if r.Who != automaticOrigin || r.Outcome != cluster.Failed {
 		return false
 	}
 	failed, found := failedCopy(r.Err)
-	if !found || len(s.failed) == mostFailed {
+	if !found || len(s.failed) == maxFailed {
 		s.failed = nil
 		return false
 	}
@@ -123,4 +123,4 @@ func (s *schedule) exhausted() (cause error) {
 }
 
 // postpone delays the next attempt.
-func (s *schedule) postpone(now time.Time) { s.nextRebuild = now.Add(checkAgain) }
+func (s *schedule) postpone(now time.Time) { s.nextRebuild = now.Add(maxCheckInterval) }

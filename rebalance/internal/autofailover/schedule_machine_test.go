@@ -12,7 +12,7 @@ import (
 
 func failedRebuild(vb uint16, cause error) *cluster.Report {
 	move := &cluster.MoveError{VB: vb, From: "n0", To: "n1", Err: cause}
-	return &cluster.Report{Who: who, Outcome: cluster.Failed, Err: &cluster.RebalanceError{Bucket: "a", Err: move}}
+	return &cluster.Report{Who: automaticOrigin, Outcome: cluster.Failed, Err: &cluster.RebalanceError{Bucket: "a", Err: move}}
 }
 
 func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
@@ -34,9 +34,9 @@ func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
 
 func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
 	var s schedule
-	for vb := range uint16(mostFailed) {
+	for vb := range uint16(maxFailed) {
 		assert.True(t, s.ended(failedRebuild(vb, errors.New("refused"))))
 	}
-	assert.False(t, s.ended(failedRebuild(mostFailed, errors.New("refused"))))
+	assert.False(t, s.ended(failedRebuild(maxFailed, errors.New("refused"))))
 	assert.Empty(t, s.failed)
 }

@@ -59,7 +59,7 @@ type Service struct {
 	// The process publishes its latest decision, the rebuild's obstacle and the status of pending returns here.
 	decision atomic.Pointer[cluster.AutoFailoverDecision]
 	obstacle atomic.Pointer[string]
-	outlook  atomic.Pointer[[]cluster.Return]
+	statuses atomic.Pointer[[]cluster.Return]
 	// dates are those of the process's last snapshot.
 	dates atomic.Pointer[dates]
 }
@@ -174,11 +174,11 @@ func (s *Service) Returns() (all []cluster.Return) {
 	if !addsBack(s.current()) {
 		return nil
 	}
-	outlook := *cmp.Or(s.outlook.Load(), new([]cluster.Return))
+	statuses := *cmp.Or(s.statuses.Load(), new([]cluster.Return))
 	for _, p := range s.Members.Latest().Healing.Returns {
 		next := cluster.Return{Node: p.Node}
-		if i := slices.IndexFunc(outlook, func(r cluster.Return) bool { return r.Node == p.Node }); i >= 0 {
-			next = outlook[i]
+		if i := slices.IndexFunc(statuses, func(r cluster.Return) bool { return r.Node == p.Node }); i >= 0 {
+			next = statuses[i]
 		}
 		all = append(all, next)
 	}
@@ -211,9 +211,9 @@ func (s *Service) Warning() string {
 // Incidents implements Cluster.Incidents.
 func (s *Service) Incidents() []cluster.Incident { return incidents(s.Members.Latest(), s.Returns()) }
 
-// who is the origin of automatic failovers and rebuilds.
-const who = catalog.AutomaticFailover
+// automaticOrigin is the origin of automatic failovers and rebuilds.
+const automaticOrigin = catalog.AutomaticFailover
 
 func rebuilding(now orchestrator.View) bool {
-	return now.Running != nil && now.Running.Origin.Who == who
+	return now.Running != nil && now.Running.Origin.Who == automaticOrigin
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -134,9 +135,7 @@ const pollInterval = 100 * time.Millisecond
 // poll calls sure until it returns true, for at most twice the time after which a silent node counts as down. It only fails if ctx ends.
 func (f *Failovers) poll(ctx context.Context, sure func() bool) error {
 	for deadline := time.Now().Add(2 * f.Limits.Frozen); !sure() && !time.Now().After(deadline); {
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
 		}
 	}

@@ -33,24 +33,24 @@ type Failovers struct {
 	Events   *actors.Bus[cluster.Event]
 }
 
-// Confirm makes the final decision on an automatic failover. vetted is non-nil if the failover would be unsafe or incomplete, and Confirm must then
-// return an error. also, if not nil, is applied in the same store write that records the failover.
-type Confirm func(ctx context.Context, vetted error) (also func(*catalog.Healing), err error)
+// Confirm makes the final decision on an automatic failover. problem is non-nil if the failover would be unsafe or incomplete, and Confirm must then
+// return an error. edit, if not nil, is applied in the same store write that records the failover.
+type Confirm func(ctx context.Context, problem error) (edit func(*catalog.Healing), err error)
 
 // Run carries out a failover, outside the orchestrator's mailbox. The failover is recorded in the store before anything
 // changes, so that it can be resumed. confirm is nil unless the failover is automatic.
 func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, confirm Confirm) (_ *cluster.FailoverReport, err error) {
-	var also func(*catalog.Healing)
+	var edit func(*catalog.Healing)
 	if confirm == nil {
 		checked := request
 		checked.Force = true // the caller has checked for full nodes
 		err = f.admit(ctx, checked, false)
 	} else {
-		foreseen, vetted := f.assess(ctx, request, false)
-		if vetted == nil {
-			vetted = foreseen.Err
+		dryRun, problem := f.assess(ctx, request, false)
+		if problem == nil {
+			problem = dryRun.Err
 		}
-		also, err = confirm(ctx, vetted)
+		edit, err = confirm(ctx, problem)
 	}
 	if err != nil {
 		return nil, err
@@ -60,7 +60,7 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, co
 	}
 	log := f.Log.With("part", "failover", "failover_id", report.ID)
 	log.Info("failover_started", "nodes", request.Nodes, "allow_unsafe", request.AllowUnsafe)
-	if err := f.Members.RecordFailover(ctx, request, also); err != nil {
+	if err := f.Members.RecordFailover(ctx, request, edit); err != nil {
 		return nil, err
 	}
 	f.Events.Publish(cluster.FailoverStarted{ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason})

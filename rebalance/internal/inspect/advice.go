@@ -133,7 +133,7 @@ func adviceForStalledTakeover(moves []cluster.MoveStatus, now time.Time) []clust
 	return nil
 }
 
-// lacksAgent reports whether a node's agent is away or its name unresolved, which explains a missed poll better than a slow link does.
+// lacksAgent reports whether a node's agent is disconnected or its name unresolved, which explains a missed poll better than a slow link does.
 func lacksAgent(statuses []cluster.NodeStatus, node string) bool {
 	return slices.ContainsFunc(statuses, func(n cluster.NodeStatus) bool {
 		return n.Node == node && (n.Problem == cluster.NodeUnresolved || n.Agent != nil && n.Agent.State != cluster.AgentConnected)
@@ -160,7 +160,9 @@ func neededFor(e *cluster.UnsafeFailover, docs []store.BucketDoc) (nodes []strin
 
 // adviceForMissingCopies returns how to bring back failed-over nodes and missing replicas, when all nodes named in maps are up. held means that some
 // vbuckets need an operator's decision before a rebalance. safe reports whether a node can be failed over.
-func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool) (ways []cluster.Remedy) {
+func adviceForMissingCopies(
+	docs []store.BucketDoc, members []cluster.Member, statuses []cluster.NodeStatus, held bool, safe func(node string) bool,
+) (ways []cluster.Remedy) {
 	var active, failedOver, full []string
 	for _, m := range members {
 		if m.Membership == cluster.Active {
@@ -202,14 +204,14 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 	switch {
 	case len(ways) > 0:
 	case lost && len(failedOver) > 0:
-		ways = []cluster.Remedy{cluster.Remedy(advice.Lost(failedOver[0])), cluster.Remedy(advice.GiveUp(failedOver[0]))}
+		ways = remedies(advice.Lost(failedOver[0]), advice.GiveUp(failedOver[0]))
 	case returned:
-		ways = []cluster.Remedy{cluster.Remedy(advice.LostReturned())}
+		ways = remedies(advice.LostReturned())
 	case held || lost || !short:
 	case room:
-		ways = []cluster.Remedy{cluster.Remedy(advice.TooFewReplicas())}
+		ways = remedies(advice.TooFewReplicas())
 	default:
-		ways = []cluster.Remedy{cluster.Remedy(advice.TooFewNodes(lists.Exclude(failedOver, full...)))}
+		ways = remedies(advice.TooFewNodes(lists.Exclude(failedOver, full...)))
 	}
 	for _, node := range full {
 		ways = append(ways, cluster.Remedy(advice.BadDisk(node)))
@@ -217,10 +219,10 @@ func adviceForMissingCopies(docs []store.BucketDoc, members []cluster.Member, st
 	return ways
 }
 
-// plans is the work that the manager or an operator has already decided on. Advice must not cancel it.
+// plans describes the work that the manager or an operator has already decided on. Advice must not cancel it.
 type plans struct {
-	// awaited are the nodes that the manager will add back, and unwell those of them that need a repair first.
-	awaited, unwell []string
+	// awaited are the nodes that the manager will add back, and unhealthy those of them that need a repair first.
+	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
 	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while the cluster may need these nodes.
@@ -234,7 +236,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	for _, r := range returns {
 		if !r.Manual {
 			if p.awaited = append(p.awaited, r.Node); r.At.IsZero() {
-				p.unwell = append(p.unwell, r.Node)
+				p.unhealthy = append(p.unhealthy, r.Node)
 			}
 			p.imminent = p.imminent || slices.Contains(active, r.Node) || r.Obstacle == "" && in.Health.Node(r.Node).State != cluster.NodeDown
 		}
@@ -266,8 +268,8 @@ func (p plans) reconcile(ways []cluster.Remedy) (kept []cluster.Remedy) {
 		addsBack := func(node string) bool { return way.Command == advice.FailedOver(node).Command }
 		rebalances := way.Command == advice.Unfinished().Command || slices.Contains(p.finish, way) || slices.ContainsFunc(p.leaving, addsBack)
 		switch {
-		case !p.imminent && slices.ContainsFunc(p.unwell, addsBack):
-			way = cluster.Remedy(advice.Awaited(p.unwell))
+		case !p.imminent && slices.ContainsFunc(p.unhealthy, addsBack):
+			way = cluster.Remedy(advice.Awaited(p.unhealthy))
 		case p.imminent && rebalances, slices.ContainsFunc(p.awaited, addsBack):
 			continue
 		case rebalances && p.finish != nil:

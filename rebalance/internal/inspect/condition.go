@@ -37,16 +37,16 @@ func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statu
 }
 
 var (
-	vbucketsDesc = prometheus.NewDesc("shearpin_bucket_vbuckets",
-		"VBuckets by problem: no_active, not_durable, too_few_replicas, out_of_sync, possible_loss.", []string{"bucket", "problem"}, nil)
-	lagDesc = prometheus.NewDesc("shearpin_bucket_replication_lag",
-		"Changes that replicas had yet to receive at the last poll.", []string{"bucket"}, nil)
+	vbucketsDesc = newDesc("shearpin_bucket_vbuckets",
+		"VBuckets by problem: no_active, not_durable, too_few_replicas, out_of_sync, possible_loss.", "bucket", "problem")
+	lagDesc = newDesc("shearpin_bucket_replication_lag",
+		"Changes that replicas had yet to receive at the last poll.", "bucket")
 )
 
 // collectTimeout bounds a scrape. It may have to read from the store.
 const collectTimeout = 5 * time.Second
 
-// collectBuckets fails the scrape if the store can't be read, because missing series would look like good news.
+// collectBuckets fails the scrape if the store can't be read, because missing series would resolve alerts.
 func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	ctx, cancel := context.WithTimeout(context.Background(), collectTimeout)
 	defer cancel()
@@ -72,8 +72,8 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 			"no_active": is.noActive, "not_durable": is.NotDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": is.OutOfSync,
 			"possible_loss": len(lost),
 		} {
-			out <- prometheus.MustNewConstMetric(vbucketsDesc, prometheus.GaugeValue, float64(n), metricLabel(doc.Name), problem)
+			gauge(out, vbucketsDesc, n, doc.Name, problem)
 		}
-		out <- prometheus.MustNewConstMetric(lagDesc, prometheus.GaugeValue, float64(is.Lag), metricLabel(doc.Name))
+		gauge(out, lagDesc, is.Lag, doc.Name)
 	}
 }

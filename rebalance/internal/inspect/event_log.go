@@ -23,8 +23,8 @@ type eventLog struct {
 	// ring holds the events up to number last. Event seq is at index (seq-1) % size.
 	ring []cluster.LoggedEvent
 	last uint64
-	// grown is closed when there are new events. It exists only while something waits for them.
-	grown chan struct{}
+	// appended is closed when there are new events. It is nil unless a reader may be waiting.
+	appended chan struct{}
 }
 
 func newEventLog(size int) *eventLog { return &eventLog{size: size} }
@@ -40,14 +40,14 @@ func (l *eventLog) add(e cluster.LoggedEvent) {
 	} else {
 		l.ring[(e.Seq-1)%uint64(l.size)] = e
 	}
-	if l.grown != nil {
-		close(l.grown)
-		l.grown = nil
+	if l.appended != nil {
+		close(l.appended)
+		l.appended = nil
 	}
 }
 
-// Since returns the retained events after number seq, oldest first. grown is closed when there are more.
-func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, grown <-chan struct{}) {
+// Since returns the retained events after number seq, oldest first. appended is closed when there are more.
+func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, appended <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	first := max(seq, l.last-uint64(len(l.ring))) // the last event that is not wanted
@@ -57,10 +57,10 @@ func (l *eventLog) Since(seq uint64) (events []cluster.LoggedEvent, grown <-chan
 			events = append(events, l.ring[first%uint64(l.size)])
 		}
 	}
-	if l.grown == nil {
-		l.grown = make(chan struct{})
+	if l.appended == nil {
+		l.appended = make(chan struct{})
 	}
-	return events, l.grown
+	return events, l.appended
 }
 
 // Follow yields the events after number seq, and new ones as they happen, until ctx or the process of the cluster ends.
@@ -68,7 +68,7 @@ func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) ite
 	return func(yield func(cluster.LoggedEvent) bool) {
 		for {
 			closed := !root.Alive() // checked before reading, so that the final events are not missed
-			events, grown := l.Since(seq)
+			events, appended := l.Since(seq)
 			for _, e := range events {
 				seq = e.Seq
 				if ctx.Err() != nil || !yield(e) {
@@ -82,7 +82,7 @@ func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) ite
 				return
 			}
 			select {
-			case <-grown:
+			case <-appended:
 			case <-root.Done():
 			case <-ctx.Done():
 				return

@@ -22,8 +22,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// explainLimit is how long a node may take to describe one copy. It is short, because a user is waiting.
-const explainLimit = 3 * time.Second
+// explainTimeout is how long a node may take to describe one copy. It is short, because a user is waiting.
+const explainTimeout = 3 * time.Second
 
 // Explain implements Cluster.Explain.
 func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cluster.Explanation, error) {
@@ -60,15 +60,14 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 		is.manager.Reports = reports
 	}
 	for _, node := range names {
-		if c, answered := answers[node]; answered {
-			is.copies = append(is.copies, c)
-		} else {
-			c := cluster.ExplainedCopy{Node: node, Error: causeText(silent[node])}
-			if is := in.Health.Node(node); is.State == cluster.NodeDown {
-				c.DownSince = is.Since
+		c, answered := answers[node]
+		if !answered {
+			c = cluster.ExplainedCopy{Node: node, Error: causeText(silent[node])}
+			if health := in.Health.Node(node); health.State == cluster.NodeDown {
+				c.DownSince = health.Since
 			}
-			is.copies = append(is.copies, c)
 		}
+		is.copies = append(is.copies, c)
 	}
 	explanation, plans := is.explain(), in.plans(ctx, docs, in.AutoFailover.Returns())
 	for i, finding := range explanation.Findings {
@@ -81,7 +80,7 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 // not have to wait for anything else.
 func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
 	is := cluster.ExplainedCopy{Node: node}
-	said, err := enginecmd.Ask(ctx, in.Engines, explainLimit, node, bucket, enginecmd.ReadCopy{VB: vb})
+	said, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})
 	is.State, is.Seqno, is.Persisted = said.State.String(), said.High, said.Persisted
 	for _, entry := range said.History {
 		is.History = append(is.History, cluster.HistoryBranch{UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno})
@@ -92,7 +91,7 @@ func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (c
 	if err != nil {
 		return is, err
 	}
-	if stream, err := in.Workers.Replication(ctx, explainLimit, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
+	if stream, err := in.Workers.Replication(ctx, explainTimeout, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
 		is.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
 		if is.Stream.Live {
 			is.Stream.From = stream.Producer
@@ -138,7 +137,7 @@ type vbucketFacts struct {
 	active, failedOver []string
 	// unsafe reports whether a failover of nodes would lose anything, in any bucket.
 	unsafe func(nodes []string) bool
-	// hold is why the whole bucket is left alone.
+	// hold is why the manager refuses to change the whole bucket.
 	hold    error
 	manager orchestrator.View
 	// maintenance means that the janitor does not run by itself.
@@ -209,15 +208,14 @@ func dropRepeated(e *cluster.Explanation) {
 	}
 }
 
-// held says why the janitor leaves the vbucket alone.
+// held says why the janitor leaves the vbucket unchanged.
 func (f *vbucketFacts) held(e *cluster.Explanation) (found []cluster.Finding) {
 	if f.hold != nil {
 		finding := cluster.Finding{Code: cluster.FoundBucketHeld, Text: "The whole bucket is left alone: " + f.hold.Error()}
-		var older *cluster.StoreOlderError
 		var unconfirmed *cluster.StoreUnconfirmedError
 		var exchanged *cluster.ExchangedNodesError
 		switch {
-		case errors.As(f.hold, &older):
+		case errors.As(f.hold, new(*cluster.StoreOlderError)):
 			finding.Remedies = remedies(advice.StoreOlder(e.Bucket))
 		case errors.As(f.hold, &exchanged):
 			finding.Remedies = remedies(advice.Exchanged(exchanged.Addrs))
@@ -228,7 +226,7 @@ func (f *vbucketFacts) held(e *cluster.Explanation) (found []cluster.Finding) {
 	}
 	why := f.manager.Repairs[e.Bucket].Bucket.Held[e.VB]
 	switch {
-	case why != nil && !madeAnew(f.doc, e.VB, why):
+	case why != nil && !wasRecreated(f.doc, e.VB, why):
 		found = append(found, cluster.Finding{Code: cluster.FoundHeld, Text: sentence(why.Error()), Remedies: f.release(why)})
 	case e.Chain.Active() == vbmap.Undefined:
 		found = append(found, cluster.Finding{Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.", Remedies: f.recover()})
@@ -243,7 +241,6 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 		history  *cluster.HistoryNeeded
 		unknown  *cluster.UnknownVBucket
 		conflict *cluster.Conflict
-		half     *cluster.HalfBuilt
 		orphaned *cluster.OrphanedData
 	)
 	switch {
@@ -259,7 +256,7 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 			ways[i] = advice.Conflict(conflict.Bucket, conflict.VB, kept.Node, kept.HighSeqno)
 		}
 		return remedies(ways...)
-	case errors.As(why, &half):
+	case errors.As(why, new(*cluster.HalfBuilt)):
 		return []cluster.Remedy{{Text: "Start a node that had a complete copy. Otherwise some of the vbucket's documents are lost"}}
 	case errors.As(why, &orphaned):
 		return f.chooseAmong(orphaned.Nodes)
@@ -386,7 +383,8 @@ func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding
 			slices.Reverse(ways)
 		}
 		found = append(found, cluster.Finding{Code: cluster.FoundDiverged, Remedies: ways, Text: fmt.Sprintf(
-			"%s has a copy that no chain needs, with up to %d changes that the active lacks. The active has up to %d changes that this copy lacks. The copy is kept, and no rebalance overwrites it.",
+			"%s has a copy that no chain needs, with up to %d changes that the active lacks. The active has up to %d changes that this copy lacks. "+
+				"The copy is kept, and no rebalance overwrites it.",
 			c.Node, c.Changes, c.Missing,
 		)})
 	}
@@ -400,10 +398,9 @@ func (f *vbucketFacts) short(e *cluster.Explanation) []cluster.Finding {
 		return nil
 	}
 	finding := cluster.Finding{Code: cluster.FoundShort, Text: fmt.Sprintf("It has %d of %d replicas.", has, wants)}
-	switch {
-	case len(f.active) > len(e.Chain.Members()):
+	if len(f.active) > len(e.Chain.Members()) {
 		finding.Remedies = remedies(advice.TooFewReplicas())
-	default:
+	} else {
 		finding.Text += " There is no node left to hold another replica."
 		finding.Remedies = remedies(advice.TooFewNodes(f.failedOver))
 	}
@@ -436,7 +433,8 @@ func (f *vbucketFacts) moves(e *cluster.Explanation) []cluster.Finding {
 
 func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
 	m := e.Move
-	finding := cluster.Finding{Code: cluster.FoundMoving, Text: fmt.Sprintf("It is being moved to %v, and is at the step %s", e.Target, cmp.Or(string(m.Step), "before the first"))}
+	step := cmp.Or(string(m.Step), "before the first")
+	finding := cluster.Finding{Code: cluster.FoundMoving, Text: fmt.Sprintf("It is being moved to %v, and is at the step %s", e.Target, step)}
 	if m.WaitingFor != "" {
 		finding.Text += ", waiting for " + m.WaitingFor
 	}
@@ -460,7 +458,8 @@ func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) clust
 	case e.Target == nil:
 		return cluster.Finding{Code: cluster.FoundInPlace, Text: "The running rebalance leaves it where it is, or has moved it already."}
 	}
-	finding := cluster.Finding{Code: cluster.FoundWaiting, Text: fmt.Sprintf("It will move to %v, but its turn has not come: %d of %d moves are done", e.Target, p.MovesDone, p.MovesPlanned)}
+	text := fmt.Sprintf("It will move to %v, but its turn has not come: %d of %d moves are done", e.Target, p.MovesDone, p.MovesPlanned)
+	finding := cluster.Finding{Code: cluster.FoundWaiting, Text: text}
 	nodes, busy := lists.Union(e.Chain.Members(), e.Target.Members()), 0
 	for _, m := range p.InFlight {
 		if slices.Contains(nodes, m.From) || slices.Contains(nodes, m.To) {

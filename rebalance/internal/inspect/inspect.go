@@ -39,7 +39,10 @@ type Parts struct {
 		Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 		List(ctx context.Context) ([]store.BucketDoc, error)
 	}
-	Maintenance Maintenance
+	Maintenance interface {
+		Now() *cluster.Maintenance
+		On() bool
+	}
 	// BucketConfig returns the stored settings of a bucket.
 	BucketConfig func(ctx context.Context, bucket string) (nodes.StoredConfig, error)
 
@@ -84,12 +87,6 @@ type Parts struct {
 	FailoverLosses func(ctx context.Context, docs []store.BucketDoc, nodes []string) (*cluster.UnsafeFailover, error)
 }
 
-// Maintenance reports the current maintenance window.
-type Maintenance interface {
-	Now() *cluster.Maintenance
-	On() bool
-}
-
 // Inspector reports the state of a cluster.
 type Inspector struct {
 	Parts
@@ -100,11 +97,8 @@ type Inspector struct {
 
 // New returns an inspector whose log keeps the last events, up to the given number.
 func New(p Parts, events int) *Inspector {
-	in := &Inspector{
-		Parts: p, Outlook: planner.NewOutlook(p.System), Log: newEventLog(events),
-		Meter: newMeter(p.Snapshot, p.Maintenance, p.AutoFailover.Status, p.NodeStatuses, p.Members.FailedOver),
-	}
-	in.Meter.buckets = in.collectBuckets
+	in := &Inspector{Parts: p, Outlook: planner.NewOutlook(p.System), Log: newEventLog(events)}
+	in.Meter = newMeter(in.collectGauges)
 	return in
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -19,13 +18,11 @@ import (
 )
 
 // meterOf is the meter of a cluster without nodes.
-func meterOf(look func() orchestrator.View) *meter {
-	return newMeter(look, new(catalog.MaintenanceWindow), func() cluster.AutoFailover { return cluster.AutoFailover{} },
-		func() []cluster.NodeStatus { return nil }, func() []cluster.Node { return nil })
+func meterOf(view func() orchestrator.View) *meter {
+	return newMeter(func(out chan<- prometheus.Metric) { collectOrchestrator(out, view(), false) })
 }
 
-// The gauge stays 1 until something advances.
-func TestMetricsOfAStuckRebalance(t *testing.T) {
+func TestTheStuckGaugeStaysSetUntilSomethingAdvances(t *testing.T) {
 	run, over := rebalancer.NewRunState(), false
 	m := meterOf(func() orchestrator.View {
 		if over {
@@ -46,20 +43,22 @@ func TestMetricsOfAStuckRebalance(t *testing.T) {
 	assert.Zero(t, stuck())
 }
 
-// What the janitor leaves alone is counted by its reason, and is forgotten when it is repaired.
+// Held vbuckets are counted by reason, until they are repaired.
 func TestMetricsOfTheJanitor(t *testing.T) {
 	d := orchestrator.NewSnapshot()
 	m := meterOf(d.View)
 	d.JanitorEnded(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{
 		Name: "orders",
 		Held: map[uint16]error{
-			1: &cluster.Conflict{VB: 1}, 2: &cluster.Conflict{VB: 2}, 3: &cluster.UnknownVBucket{VB: 3}, 4: &cluster.WaitingForNodes{VB: 4}, 5: &cluster.OrphanedData{VB: 5}, 6: &cluster.NoData{VB: 6},
-			7: io.EOF, 8: &cluster.HistoryNeeded{VB: 8},
+			1: &cluster.Conflict{VB: 1}, 2: &cluster.Conflict{VB: 2}, 3: &cluster.UnknownVBucket{VB: 3}, 4: &cluster.WaitingForNodes{VB: 4},
+			5: &cluster.OrphanedData{VB: 5}, 6: &cluster.NoData{VB: 6}, 7: io.EOF, 8: &cluster.HistoryNeeded{VB: 8},
 		},
 		Kept: map[uint16][]string{9: {"n1"}},
 	}}})
 	found := inspecttest.Figures(t, m)
-	for reason, n := range map[cluster.HoldKind]float64{cluster.HeldConflict: 2, cluster.HeldUnknown: 1, cluster.HeldWaiting: 2, cluster.HeldOrphaned: 1, cluster.HeldLost: 1, cluster.HeldOther: 1} {
+	for reason, n := range map[cluster.HoldKind]float64{
+		cluster.HeldConflict: 2, cluster.HeldUnknown: 1, cluster.HeldWaiting: 2, cluster.HeldOrphaned: 1, cluster.HeldLost: 1, cluster.HeldOther: 1,
+	} {
 		assert.InDelta(t, n, found["janitor_held_vbuckets orders,"+string(reason)], 0, reason)
 	}
 	assert.InDelta(t, 1, found["janitor_kept_vbuckets orders"], 0)

@@ -1,8 +1,8 @@
 package inspect
 
 import (
+	"cmp"
 	"strings"
-	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -14,317 +14,309 @@ import (
 // Events are counted when they are published; the state is read from the snapshot when the metrics are scraped. Labels are bucket
 // names or fixed words, never vbuckets.
 
-// Descriptions of the metrics.
-var (
-	inProgressDesc = prometheus.NewDesc("shearpin_rebalance_in_progress",
-		"Whether a rebalance has begun and not ended.", nil, nil)
-	ratioDesc = prometheus.NewDesc("shearpin_rebalance_progress_ratio",
-		"Progress of the current rebalance, or else of the last one, 0 to 1.", nil, nil)
-	stuckDesc = prometheus.NewDesc("shearpin_rebalance_stuck",
-		"Whether the running rebalance has made no progress for too long.", nil, nil)
-	movesDesc = prometheus.NewDesc("shearpin_rebalance_moves",
-		"Moves of the current rebalance, by state: waiting, running, done.", []string{"state"}, nil)
-	itemsDesc = prometheus.NewDesc("shearpin_rebalance_items",
-		"Documents that the current rebalance has to copy, as far as they have been counted: left, done.", []string{"state"}, nil)
-	movesTotalDesc = prometheus.NewDesc("shearpin_rebalance_moves_total",
-		"Moves that have ended, by outcome: done, failed, stopped, aborted.", []string{"outcome"}, nil)
-	rebalancesDesc = prometheus.NewDesc("shearpin_rebalance_total",
-		"Rebalances that have ended, by outcome: complete, partial, stopped, failed, interrupted.", []string{"outcome"}, nil)
-	janitorRunsDesc = prometheus.NewDesc("shearpin_janitor_runs_total",
-		"Runs of the janitor, by outcome: clean, repaired, problem.", []string{"outcome"}, nil)
-	janitorFixesDesc = prometheus.NewDesc("shearpin_janitor_fixes_total",
-		"What the janitor changed, by kind: chain, state, deletion, stream.", []string{"kind"}, nil)
-	heldDesc = prometheus.NewDesc("shearpin_janitor_held_vbuckets",
-		"VBuckets that the janitor left alone when it last looked, by reason: conflict, unknown, waiting, stray, lost, other.",
-		[]string{"bucket", "reason"}, nil)
-	keptDesc = prometheus.NewDesc("shearpin_janitor_kept_vbuckets",
-		"VBuckets with a diverged copy: one outside the chain that has data which the active lacks.", []string{"bucket"}, nil)
-	maintenanceDesc = prometheus.NewDesc("shearpin_maintenance",
-		"Whether a maintenance window is open, which suspends automatic actions.", nil, nil)
-	failoversDesc = prometheus.NewDesc("shearpin_failover_total",
-		"Failovers that have ended, by outcome: complete, incomplete.", []string{"outcome"}, nil)
-	compactedDesc = prometheus.NewDesc("shearpin_compaction_files_total",
-		"Files of vbuckets that nodes were told to compact, by outcome: done, failed.", []string{"outcome"}, nil)
-	reclaimedDesc = prometheus.NewDesc("shearpin_compaction_reclaimed_bytes_total",
-		"Bytes freed by compaction.", nil, nil)
-	backupTimeDesc = prometheus.NewDesc("shearpin_backup_completed_timestamp_seconds",
-		"When the last complete backup of a bucket ended; missing if there was none.", []string{"bucket"}, nil)
-	backupFailedDesc = prometheus.NewDesc("shearpin_backup_failed",
-		"Whether the last attempt to back up a bucket failed.", []string{"bucket"}, nil)
+// gaugeDescs describes all gauges. [newDesc] fills it while the package is initialised.
+var gaugeDescs []*prometheus.Desc
 
-	clusterDescs = []*prometheus.Desc{
-		inProgressDesc, ratioDesc, stuckDesc, movesDesc, itemsDesc, movesTotalDesc, rebalancesDesc, janitorRunsDesc, janitorFixesDesc,
-		heldDesc, keptDesc, maintenanceDesc, autoFailoverDesc, failoversDesc, compactedDesc, reclaimedDesc, backupTimeDesc, backupFailedDesc,
-		nodeUpDesc, nodeProblemDesc, nodeInfoDesc, memoryUsedDesc, memoryQuotaDesc, diskUsedDesc, diskFreeDesc, agentConnectedDesc,
-		failedOverDesc, vbucketsDesc, lagDesc, refusedDesc, countDesc, leftDesc, rebuildDesc,
-		diskSizeDesc, machineMemoryDesc, machineAvailableDesc, clockOffsetDesc, connectionsDesc, connectionsLimitDesc,
+func newDesc(name, help string, labels ...string) *prometheus.Desc {
+	desc := prometheus.NewDesc(name, help, labels, nil)
+	gaugeDescs = append(gaugeDescs, desc)
+	return desc
+}
+
+// gauge sends the value of a gauge. It makes the labels valid UTF-8, as Prometheus requires.
+func gauge[N ~int | ~int64 | ~uint64 | ~float64](out chan<- prometheus.Metric, desc *prometheus.Desc, value N, labels ...string) {
+	for i, label := range labels {
+		labels[i] = strings.ToValidUTF8(label, "�")
 	}
+	out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), labels...)
+}
+
+func oneIf(is bool) int {
+	if is {
+		return 1
+	}
+	return 0
+}
+
+// Descriptions of the metrics of the cluster as a whole.
+var (
+	inProgressDesc = newDesc("shearpin_rebalance_in_progress",
+		"Whether a rebalance has begun and not ended.")
+	ratioDesc = newDesc("shearpin_rebalance_progress_ratio",
+		"Progress of the current rebalance, or else of the last one, 0 to 1.")
+	stuckDesc = newDesc("shearpin_rebalance_stuck",
+		"Whether the running rebalance has made no progress for too long.")
+	movesDesc = newDesc("shearpin_rebalance_moves",
+		"Moves of the current rebalance, by state: waiting, running, done.", "state")
+	itemsDesc = newDesc("shearpin_rebalance_items",
+		"Documents that the current rebalance has to copy, as far as they have been counted: left, done.", "state")
+	heldDesc = newDesc("shearpin_janitor_held_vbuckets",
+		"VBuckets that the janitor left unchanged in its last run, by reason: conflict, unknown, waiting, stray, lost, other.", "bucket", "reason")
+	keptDesc = newDesc("shearpin_janitor_kept_vbuckets",
+		"VBuckets with a diverged copy: one outside the chain that has data which the active lacks.", "bucket")
+	maintenanceDesc = newDesc("shearpin_maintenance",
+		"Whether a maintenance window is open, which suspends automatic actions.")
+	backupTimeDesc = newDesc("shearpin_backup_completed_timestamp_seconds",
+		"When the last complete backup of a bucket ended; missing if there was none.", "bucket")
+	backupFailedDesc = newDesc("shearpin_backup_failed",
+		"Whether the last attempt to back up a bucket failed.", "bucket")
 )
 
-// Labels that exist from the start, so that rates begin at zero.
-var (
-	rebalanceWords = []string{string(cluster.Complete), string(cluster.Partial), string(cluster.Stopped), string(cluster.Failed), string(cluster.Interrupted)}
-	moveWords      = []string{string(cluster.MoveDone), string(cluster.MoveFailed), string(cluster.MoveStopped), string(cluster.MoveAborted)}
-	janitorWords   = []string{"clean", "repaired", "problem"}
-	fixWords       = []string{"chain", "state", "deletion", "stream"}
-	failoverWords  = []string{"complete", "incomplete"}
-	compactedWords = []string{"done", "failed"}
-	holdWords      = []cluster.HoldKind{cluster.HeldConflict, cluster.HeldUnknown, cluster.HeldWaiting, cluster.HeldOrphaned, cluster.HeldLost, cluster.HeldOther}
-)
+var holdKinds = []cluster.HoldKind{cluster.HeldConflict, cluster.HeldUnknown, cluster.HeldWaiting, cluster.HeldOrphaned, cluster.HeldLost, cluster.HeldOther}
 
 // meter collects the metrics of a cluster. Its methods may be called from any goroutine.
 type meter struct {
-	look        func() orchestrator.View
-	maintenance Maintenance
-	auto        func() cluster.AutoFailover
-	nodes       func() []cluster.NodeStatus
-	failedOver  func() []cluster.Node
-	buckets     func(out chan<- prometheus.Metric)
-	steps       *prometheus.HistogramVec
+	// gauges reads the current state.
+	gauges func(out chan<- prometheus.Metric)
 
-	mu         sync.Mutex
-	rebalances map[string]uint64
-	moves      map[string]uint64
-	runs       map[string]uint64
-	fixes      map[string]uint64
-	failovers  map[string]uint64
-	compacted  map[string]uint64
-	reclaimed  uint64
+	steps                                                *prometheus.HistogramVec
+	rebalances, moves, runs, fixes, failovers, compacted *prometheus.CounterVec
+	reclaimed                                            prometheus.Counter
 }
 
-func newMeter(
-	look func() orchestrator.View, m Maintenance, auto func() cluster.AutoFailover, nodes func() []cluster.NodeStatus,
-	failedOver func() []cluster.Node,
-) *meter {
+func newMeter(gauges func(out chan<- prometheus.Metric)) *meter {
 	return &meter{
-		look: look, maintenance: m, auto: auto, nodes: nodes, failedOver: failedOver, buckets: func(chan<- prometheus.Metric) {},
+		gauges: gauges,
 		steps: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "shearpin_rebalance_move_step_duration_seconds", Help: "How long a step of a move took.",
 			Buckets: []float64{0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1, 5, 10, 30, 60, 300, 1800},
 		}, []string{"step"}),
-		rebalances: zeros(rebalanceWords), moves: zeros(moveWords),
-		runs: zeros(janitorWords), fixes: zeros(fixWords), failovers: zeros(failoverWords), compacted: zeros(compactedWords),
+		rebalances: newCounters("shearpin_rebalance_total", "Rebalances that have ended", "outcome",
+			cluster.Complete, cluster.Partial, cluster.Stopped, cluster.Failed, cluster.Interrupted),
+		moves: newCounters("shearpin_rebalance_moves_total", "Moves that have ended", "outcome",
+			cluster.MoveDone, cluster.MoveFailed, cluster.MoveStopped, cluster.MoveAborted),
+		runs:      newCounters("shearpin_janitor_runs_total", "Runs of the janitor", "outcome", "clean", "repaired", "problem"),
+		fixes:     newCounters("shearpin_janitor_fixes_total", "What the janitor changed", "kind", "chain", "state", "deletion", "stream"),
+		failovers: newCounters("shearpin_failover_total", "Failovers that have ended", "outcome", "complete", "incomplete"),
+		compacted: newCounters("shearpin_compaction_files_total", "Files of vbuckets that nodes were told to compact", "outcome", "done", "failed"),
+		reclaimed: prometheus.NewCounter(prometheus.CounterOpts{Name: "shearpin_compaction_reclaimed_bytes_total", Help: "Bytes freed by compaction."}),
 	}
 }
 
-func zeros(words []string) map[string]uint64 {
-	counts := map[string]uint64{}
-	for _, word := range words {
-		counts[word] = 0
+// newCounters returns a counter for each value of a label. All of them exist from the start, so that rates begin at zero.
+func newCounters[S ~string](name, help, label string, values ...S) *prometheus.CounterVec {
+	words := make([]string, len(values))
+	for i, value := range values {
+		words[i] = string(value)
 	}
-	return counts
+	counters := prometheus.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help + ", by " + label + ": " + strings.Join(words, ", ") + "."}, []string{label})
+	for _, word := range words {
+		counters.WithLabelValues(word)
+	}
+	return counters
 }
 
 // event counts an event.
 func (m *meter) event(event cluster.Event) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
 	switch e := event.(type) {
 	case cluster.FilesCompacted:
-		m.compacted["done"] += uint64(e.Files)
-		m.compacted["failed"] += uint64(e.Failed)
-		m.reclaimed += e.Before - min(e.Before, e.After)
+		m.compacted.WithLabelValues("done").Add(float64(e.Files))
+		m.compacted.WithLabelValues("failed").Add(float64(e.Failed))
+		m.reclaimed.Add(float64(e.Before - min(e.Before, e.After)))
 	case cluster.RebalanceEnded:
-		m.rebalances[string(e.Report.Outcome)]++
+		m.rebalances.WithLabelValues(string(e.Report.Outcome)).Inc()
 	case cluster.MoveStepped:
 		if e.Previous != "" {
 			m.steps.WithLabelValues(string(e.Previous)).Observe(e.Took.Seconds())
 		}
 	case cluster.MoveEnded:
-		m.moves[string(progress.OutcomeOf(e.Err))]++
+		m.moves.WithLabelValues(string(progress.OutcomeOf(e.Err))).Inc()
 	case cluster.JanitorEnded:
 		m.janitor(e.Report)
 	case cluster.FailoverEnded:
-		word := "complete"
+		outcome := "complete"
 		if e.Report.Err != nil {
-			word = "incomplete"
+			outcome = "incomplete"
 		}
-		m.failovers[word]++
+		m.failovers.WithLabelValues(outcome).Inc()
 	}
 }
 
 func (m *meter) janitor(r cluster.JanitorReport) {
-	switch {
-	case r.Problem() != nil:
-		m.runs["problem"]++
-	case r.Fixes() > 0:
-		m.runs["repaired"]++
-	default:
-		m.runs["clean"]++
+	outcome := "clean"
+	if r.Problem() != nil {
+		outcome = "problem"
+	} else if r.Fixes() > 0 {
+		outcome = "repaired"
 	}
+	m.runs.WithLabelValues(outcome).Inc()
 	for _, b := range r.Buckets {
-		for i, n := range []int{b.Chains, b.States, b.Deletions, b.Streams} {
-			m.fixes[fixWords[i]] += uint64(n)
+		for kind, n := range map[string]int{"chain": b.Chains, "state": b.States, "deletion": b.Deletions, "stream": b.Streams} {
+			m.fixes.WithLabelValues(kind).Add(float64(n))
 		}
 	}
 }
 
+func (m *meter) counters() []prometheus.Collector {
+	return []prometheus.Collector{m.steps, m.rebalances, m.moves, m.runs, m.fixes, m.failovers, m.compacted, m.reclaimed}
+}
+
 // Describe implements prometheus.Collector.
 func (m *meter) Describe(out chan<- *prometheus.Desc) {
-	m.steps.Describe(out)
-	for _, d := range clusterDescs {
-		out <- d
+	for _, desc := range gaugeDescs {
+		out <- desc
+	}
+	for _, counter := range m.counters() {
+		counter.Describe(out)
 	}
 }
 
 // Collect implements prometheus.Collector.
 func (m *meter) Collect(out chan<- prometheus.Metric) {
-	now := m.look()
-	collectProgress(out, now)
-	collectJanitor(out, now)
-	collectNodes(out, m.nodes())
-	m.buckets(out)
-	for _, node := range m.failedOver() {
-		out <- prometheus.MustNewConstMetric(failedOverDesc, prometheus.GaugeValue, 1, metricLabel(node.Name))
+	m.gauges(out)
+	for _, counter := range m.counters() {
+		counter.Collect(out)
 	}
-	maintained := 0.0
-	if m.maintenance.On() {
-		maintained = 1
-	}
-	out <- prometheus.MustNewConstMetric(maintenanceDesc, prometheus.GaugeValue, maintained)
-	collectAutoFailover(out, m.auto())
-	m.steps.Collect(out)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for desc, counts := range map[*prometheus.Desc]map[string]uint64{
-		rebalancesDesc: m.rebalances, movesTotalDesc: m.moves, janitorRunsDesc: m.runs, janitorFixesDesc: m.fixes, failoversDesc: m.failovers, compactedDesc: m.compacted,
-	} {
-		for word, n := range counts {
-			out <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(n), word)
-		}
-	}
-	out <- prometheus.MustNewConstMetric(reclaimedDesc, prometheus.CounterValue, float64(m.reclaimed))
 }
 
-func collectProgress(out chan<- prometheus.Metric, now orchestrator.View) {
-	gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
-		out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, labels...)
+func (in *Inspector) collectGauges(out chan<- prometheus.Metric) {
+	collectOrchestrator(out, in.Snapshot(), in.Maintenance.On())
+	collectNodes(out, in.NodeStatuses())
+	in.collectBuckets(out)
+	for _, node := range in.Members.FailedOver() {
+		gauge(out, failedOverDesc, 1, node.Name)
 	}
+	collectAutoFailover(out, in.AutoFailover.Status())
+}
+
+func collectOrchestrator(out chan<- prometheus.Metric, now orchestrator.View, inMaintenance bool) {
 	var p cluster.Progress
-	running, stuck := 0.0, 0.0
 	if now.Running != nil {
-		running, p = 1, now.Running.Progress
-		if p.Stuck != nil {
-			stuck = 1
-		}
+		p = now.Running.Progress
 	} else if len(now.Reports) > 0 {
 		p.Fraction = now.Reports[0].Fraction
 	}
-	gauge(inProgressDesc, running)
-	gauge(ratioDesc, p.Fraction)
-	gauge(stuckDesc, stuck)
-	gauge(movesDesc, float64(max(p.MovesPlanned-p.MovesDone-len(p.InFlight), 0)), "waiting")
-	gauge(movesDesc, float64(len(p.InFlight)), "running")
-	gauge(movesDesc, float64(p.MovesDone), "done")
-	gauge(itemsDesc, float64(p.Items.Left()), "left")
-	gauge(itemsDesc, float64(p.Items.Done), "done")
-}
-
-func collectBackup(out chan<- prometheus.Metric, bucket string, is cluster.BackupStatus) {
-	if !is.Completed.IsZero() {
-		out <- prometheus.MustNewConstMetric(backupTimeDesc, prometheus.GaugeValue, float64(is.Completed.Unix()), metricLabel(bucket))
-	}
-	out <- prometheus.MustNewConstMetric(backupFailedDesc, prometheus.GaugeValue, float64(min(len(is.Error), 1)), metricLabel(bucket))
-}
-
-func collectJanitor(out chan<- prometheus.Metric, now orchestrator.View) {
+	gauge(out, inProgressDesc, oneIf(now.Running != nil))
+	gauge(out, ratioDesc, p.Fraction)
+	gauge(out, stuckDesc, oneIf(p.Stuck != nil))
+	gauge(out, movesDesc, max(p.MovesPlanned-p.MovesDone-len(p.InFlight), 0), "waiting")
+	gauge(out, movesDesc, len(p.InFlight), "running")
+	gauge(out, movesDesc, p.MovesDone, "done")
+	gauge(out, itemsDesc, p.Items.Left(), "left")
+	gauge(out, itemsDesc, p.Items.Done, "done")
+	gauge(out, maintenanceDesc, oneIf(inMaintenance))
 	for bucket, result := range now.Repairs {
 		held := map[cluster.HoldKind]int{}
 		for _, err := range result.Bucket.Held {
 			held[cluster.KindOfHold(err)]++
 		}
-		for _, word := range holdWords {
-			out <- prometheus.MustNewConstMetric(heldDesc, prometheus.GaugeValue, float64(held[word]), metricLabel(bucket), string(word))
+		for _, kind := range holdKinds {
+			gauge(out, heldDesc, held[kind], bucket, string(kind))
 		}
-		out <- prometheus.MustNewConstMetric(keptDesc, prometheus.GaugeValue, float64(len(result.Bucket.Kept)), metricLabel(bucket))
+		gauge(out, keptDesc, len(result.Bucket.Kept), bucket)
 	}
+}
+
+func collectBackup(out chan<- prometheus.Metric, bucket string, is cluster.BackupStatus) {
+	if !is.Completed.IsZero() {
+		gauge(out, backupTimeDesc, is.Completed.Unix(), bucket)
+	}
+	gauge(out, backupFailedDesc, oneIf(is.Error != ""), bucket)
 }
 
 // Descriptions of the nodes' metrics. The series of a node stay until it is removed, so that no alert resolves itself.
 var (
-	nodeUpDesc = prometheus.NewDesc("shearpin_node_up",
-		"Whether the node is up. It is missing until the manager knows.", []string{"node"}, nil)
-	nodeProblemDesc = prometheus.NewDesc("shearpin_node_problem",
-		"The node's problem, whether it is up or down; missing if it has none.", []string{"node", "problem"}, nil)
-	failedOverDesc = prometheus.NewDesc("shearpin_node_failed_over",
-		"1 while the node is failed over; missing for all others.", []string{"node"}, nil)
-	nodeInfoDesc = prometheus.NewDesc("shearpin_node_info",
-		"The node's engine.", []string{"node", "version"}, nil)
-	memoryUsedDesc = prometheus.NewDesc("shearpin_node_memory_used_bytes",
-		"Memory that the node's buckets use.", []string{"node"}, nil)
-	memoryQuotaDesc = prometheus.NewDesc("shearpin_node_memory_quota_bytes",
-		"Memory that the node's buckets may use.", []string{"node"}, nil)
-	diskUsedDesc = prometheus.NewDesc("shearpin_node_disk_used_bytes",
-		"Size of the node's files.", []string{"node"}, nil)
-	diskFreeDesc = prometheus.NewDesc("shearpin_node_disk_free_bytes",
-		"Disk space that the node has left, if that is known.", []string{"node"}, nil)
-	diskSizeDesc = prometheus.NewDesc("shearpin_node_disk_size_bytes",
-		"Size of the file system that holds the node's files.", []string{"node"}, nil)
-	machineMemoryDesc = prometheus.NewDesc("shearpin_node_machine_memory_bytes",
-		"Memory of the node's machine, or the limit of its engine's cgroup.", []string{"node"}, nil)
-	machineAvailableDesc = prometheus.NewDesc("shearpin_node_machine_memory_available_bytes",
-		"Memory that the node's engine can still get.", []string{"node"}, nil)
-	clockOffsetDesc = prometheus.NewDesc("shearpin_node_clock_offset_seconds",
-		"How far the clock of the node's machine is ahead of the manager's, at least.", []string{"node"}, nil)
-	connectionsDesc = prometheus.NewDesc("shearpin_node_connections",
-		"Connections to the node's engine, by pool: user, system.", []string{"node", "pool"}, nil)
-	connectionsLimitDesc = prometheus.NewDesc("shearpin_node_connections_limit",
-		"Connections that the node's engine accepts, by pool: user, system.", []string{"node", "pool"}, nil)
-	agentConnectedDesc = prometheus.NewDesc("shearpin_node_agent_connected",
-		"Whether the node's agent accepts commands. It is missing if the node has none.", []string{"node"}, nil)
+	nodeUpDesc = newDesc("shearpin_node_up",
+		"Whether the node is up. It is missing until the manager knows.", "node")
+	nodeProblemDesc = newDesc("shearpin_node_problem",
+		"The node's problem, whether it is up or down; missing if it has none.", "node", "problem")
+	failedOverDesc = newDesc("shearpin_node_failed_over",
+		"1 while the node is failed over; missing for all others.", "node")
+	nodeInfoDesc = newDesc("shearpin_node_info",
+		"The node's engine.", "node", "version")
+	memoryUsedDesc = newDesc("shearpin_node_memory_used_bytes",
+		"Memory that the node's buckets use.", "node")
+	memoryQuotaDesc = newDesc("shearpin_node_memory_quota_bytes",
+		"Memory that the node's buckets may use.", "node")
+	diskUsedDesc = newDesc("shearpin_node_disk_used_bytes",
+		"Size of the node's files.", "node")
+	diskFreeDesc = newDesc("shearpin_node_disk_free_bytes",
+		"Disk space that the node has left, if that is known.", "node")
+	diskSizeDesc = newDesc("shearpin_node_disk_size_bytes",
+		"Size of the file system that holds the node's files.", "node")
+	machineMemoryDesc = newDesc("shearpin_node_machine_memory_bytes",
+		"Memory of the node's machine, or the limit of its engine's cgroup.", "node")
+	machineAvailableDesc = newDesc("shearpin_node_machine_memory_available_bytes",
+		"Memory that the node's engine can still get.", "node")
+	clockOffsetDesc = newDesc("shearpin_node_clock_offset_seconds",
+		"How far the clock of the node's machine is ahead of the manager's, at least.", "node")
+	connectionsDesc = newDesc("shearpin_node_connections",
+		"Connections to the node's engine, by pool: user, system.", "node", "pool")
+	connectionsLimitDesc = newDesc("shearpin_node_connections_limit",
+		"Connections that the node's engine accepts, by pool: user, system.", "node", "pool")
+	agentConnectedDesc = newDesc("shearpin_node_agent_connected",
+		"Whether the node's agent accepts commands. It is missing if the node has none.", "node")
 )
 
 func collectNodes(out chan<- prometheus.Metric, nodes []cluster.NodeStatus) {
 	for _, n := range nodes {
-		gauge := func(desc *prometheus.Desc, value float64, labels ...string) {
-			out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value, append([]string{metricLabel(n.Node)}, labels...)...)
-		}
-		truth := func(desc *prometheus.Desc, is bool) {
-			value := 0.0
-			if is {
-				value = 1
-			}
-			gauge(desc, value)
-		}
 		if n.Agent != nil {
-			truth(agentConnectedDesc, n.Agent.State == cluster.AgentConnected)
+			gauge(out, agentConnectedDesc, oneIf(n.Agent.State == cluster.AgentConnected), n.Node)
 		}
 		if n.Problem != "" {
-			gauge(nodeProblemDesc, 1, string(n.Problem))
+			gauge(out, nodeProblemDesc, 1, n.Node, string(n.Problem))
 		}
 		if n.State == cluster.NodeUnknown {
 			continue
 		}
-		truth(nodeUpDesc, n.State == cluster.NodeUp)
+		gauge(out, nodeUpDesc, oneIf(n.State == cluster.NodeUp), n.Node)
 		if n.Version != "" {
-			gauge(nodeInfoDesc, 1, metricLabel(n.Version))
+			gauge(out, nodeInfoDesc, 1, n.Node, n.Version)
 		}
 		if n.Memory.Quota > 0 {
-			gauge(memoryUsedDesc, float64(n.Memory.Used))
-			gauge(memoryQuotaDesc, float64(n.Memory.Quota))
-			gauge(diskUsedDesc, float64(n.Disk.Used))
+			gauge(out, memoryUsedDesc, n.Memory.Used, n.Node)
+			gauge(out, memoryQuotaDesc, n.Memory.Quota, n.Node)
+			gauge(out, diskUsedDesc, n.Disk.Used, n.Node)
 		}
-		if free := n.Disk.Free; free != nil {
-			gauge(diskFreeDesc, float64(*free))
+		if n.Disk.Free != nil {
+			gauge(out, diskFreeDesc, *n.Disk.Free, n.Node)
 		}
 		if n.Disk.Size > 0 {
-			gauge(diskSizeDesc, float64(n.Disk.Size))
+			gauge(out, diskSizeDesc, n.Disk.Size, n.Node)
 		}
 		if m := n.Machine; m != nil {
-			gauge(clockOffsetDesc, float64(m.ClockOffset))
+			gauge(out, clockOffsetDesc, m.ClockOffset, n.Node)
 			if m.MemoryBytes > 0 {
-				gauge(machineMemoryDesc, float64(m.MemoryBytes))
-				gauge(machineAvailableDesc, float64(m.AvailableBytes))
+				gauge(out, machineMemoryDesc, m.MemoryBytes, n.Node)
+				gauge(out, machineAvailableDesc, m.AvailableBytes, n.Node)
 			}
 		}
 		for name, pool := range map[string]cluster.ConnectionPool{"user": n.Connections.User, "system": n.Connections.System} {
 			if pool.Limit > 0 {
-				gauge(connectionsDesc, float64(pool.Open), name)
-				gauge(connectionsLimitDesc, float64(pool.Limit), name)
+				gauge(out, connectionsDesc, pool.Open, n.Node, name)
+				gauge(out, connectionsLimitDesc, pool.Limit, n.Node, name)
 			}
 		}
 	}
 }
 
-// metricLabel makes a name valid UTF-8, as Prometheus requires.
-func metricLabel(name string) string { return strings.ToValidUTF8(name, "�") }
+// Descriptions of the metrics of automatic failover.
+var (
+	autoFailoverDesc = newDesc("shearpin_auto_failover_nodes",
+		"Nodes that have been down for too long, by the decision: fail_over, or the reason why not.", "decision")
+	refusedDesc = newDesc("shearpin_auto_failover_refused",
+		"1 while an automatic failover is refused; missing otherwise, and in the mode watch.", "reason")
+	countDesc = newDesc("shearpin_auto_failover_count",
+		"Nodes that were failed over automatically since the count was reset. It is missing unless the mode is on.")
+	leftDesc = newDesc("shearpin_auto_failover_left",
+		"Nodes that may still be failed over automatically. It is missing unless the mode is on.")
+	rebuildDesc = newDesc("shearpin_rebuild_start_time_seconds",
+		"The earliest time at which replicas are rebuilt after an automatic failover; missing if no rebuild is pending.")
+)
+
+func collectAutoFailover(out chan<- prometheus.Metric, is cluster.AutoFailover) {
+	if d := is.Decision; d != nil {
+		gauge(out, autoFailoverDesc, len(d.Nodes), cmp.Or(string(d.Refused), "fail_over"))
+	}
+	if is.Mode != cluster.AutoFailoverOn {
+		return
+	}
+	gauge(out, countDesc, is.Count)
+	gauge(out, leftDesc, max(0, is.MaxNodes-is.Count))
+	if d := is.Decision; d != nil && d.Refused != "" {
+		gauge(out, refusedDesc, 1, string(d.Refused))
+	}
+	if is.Rebuild != nil {
+		gauge(out, rebuildDesc, is.Rebuild.At.Unix())
+	}
+}

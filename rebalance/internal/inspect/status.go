@@ -116,7 +116,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		}
 	}
 	in.Outlook.Keep(docs)
-	planning, cancel := context.WithTimeout(ctx, planner.OutlookLimit)
+	planning, cancel := context.WithTimeout(ctx, planner.OutlookTimeout)
 	defer cancel()
 	for i, doc := range docs {
 		bucket, is := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
@@ -186,15 +186,15 @@ func bucketStatus(doc store.BucketDoc, last orchestrator.Repair) cluster.BucketS
 		s.Problems = append(s.Problems, err.Error())
 	}
 	for _, held := range cluster.DescribeHolds(last.Bucket.Held) {
-		if !madeAnew(doc, held.VB, last.Bucket.Held[held.VB]) {
+		if !wasRecreated(doc, held.VB, last.Bucket.Held[held.VB]) {
 			s.Held = append(s.Held, held)
 		}
 	}
 	return s
 }
 
-// madeAnew reports whether a hold is out of date, because a rebalance has created the lost vbucket again.
-func madeAnew(doc store.BucketDoc, vb uint16, held error) bool {
+// wasRecreated reports whether a hold is out of date, because a rebalance has created the lost vbucket again.
+func wasRecreated(doc store.BucketDoc, vb uint16, held error) bool {
 	var lost *cluster.NoData
 	return errors.As(held, &lost) && int(vb) < len(doc.Map) && doc.Map[vb].Active() != vbmap.Undefined
 }

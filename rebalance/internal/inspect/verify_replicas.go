@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,20 +15,18 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/engine"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// replicaVerifier compares the replicas of a bucket with their actives. It changes nothing.
-type replicaVerifier struct{ *Inspector }
-
 const (
-	// verifyPatience is how long a replica may be behind without making progress.
-	verifyPatience = 5 * time.Second
-	// catchingUp is how long a replica may be behind while it makes progress.
-	catchingUp = time.Minute
-	// firstLook and lastLook are the shortest and the longest interval between two polls of all copies.
-	firstLook, lastLook = 50 * time.Millisecond, time.Second
+	// catchUpStall is how long a replica may be behind without making progress.
+	catchUpStall = 5 * time.Second
+	// catchUpTimeout is how long a replica may be behind while it makes progress.
+	catchUpTimeout = time.Minute
+	// minPollInterval and maxPollInterval are the shortest and the longest interval between two polls of all copies.
+	minPollInterval, maxPollInterval = 50 * time.Millisecond, time.Second
 	// documentsAtOnce is how many vbuckets have their documents compared at the same time.
 	documentsAtOnce = 2
 	// documentRounds is how many times the documents of a vbucket are compared before differences count as real.
@@ -36,13 +35,9 @@ const (
 	namedDocuments = 3
 )
 
-// VerifyReplicas implements Cluster.VerifyReplicas.
+// VerifyReplicas implements Cluster.VerifyReplicas: it compares the replicas of a bucket with their actives.
 func (in *Inspector) VerifyReplicas(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
-	return replicaVerifier{in}.verify(ctx, bucket, request)
-}
-
-func (v replicaVerifier) verify(ctx context.Context, bucket string, request cluster.VerifyRequest) (*cluster.VerifyReport, error) {
-	doc, err := v.Buckets.Get(ctx, bucket)
+	doc, err := in.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +47,7 @@ func (v replicaVerifier) verify(ctx context.Context, bucket string, request clus
 		}
 	}
 	report := &cluster.VerifyReport{Bucket: bucket, Started: time.Now(), Compared: cluster.ComparedSeqnos}
-	verdicts, chains, err := v.progress(ctx, bucket, request.VBuckets)
+	verdicts, chains, err := in.awaitCatchUp(ctx, bucket, request.VBuckets)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +70,7 @@ func (v replicaVerifier) verify(ctx context.Context, bucket string, request clus
 		if request.Values {
 			report.Compared = cluster.ComparedValues
 		}
-		equal = v.documents(ctx, copiesOfBucket{bucket, request.Values}, equal, report)
+		equal = in.verifyDocuments(ctx, copiesOfBucket{bucket, request.Values}, equal, report)
 	}
 	report.EqualReplicas = len(equal)
 	report.Equal = report.Replicas > 0 && len(report.Differences) == 0
@@ -84,46 +79,44 @@ func (v replicaVerifier) verify(ctx context.Context, bucket string, request clus
 	return report, nil
 }
 
-// progress polls all copies until each replica has reached the seqno that its active had at the first poll, or clearly won't. It also returns the chains
+// awaitCatchUp polls all copies until each replica has reached the seqno that its active had at the first poll, or clearly won't. It also returns the chains
 // that were compared, nil for the others.
-func (v replicaVerifier) progress(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
-	progress, pause, began := verify.NewProgress(verifyPatience), firstLook, time.Now()
+func (in *Inspector) awaitCatchUp(ctx context.Context, bucket string, vbs []uint16) ([]verify.Verdict, vbmap.Map, error) {
+	progress, pause, began := verify.NewProgress(catchUpStall), minPollInterval, time.Now()
 	for {
-		doc, err := v.Buckets.Get(ctx, bucket)
+		doc, err := in.Buckets.Get(ctx, bucket)
 		if err != nil {
 			return nil, nil, err
 		}
-		answers, err := v.Workers.Query(ctx, bucket, doc.Map.Nodes())
+		answers, err := in.Workers.Query(ctx, bucket, doc.Map.Nodes())
 		var failed *cluster.NodesError
-		look := verify.Look{Answers: answers, Failed: map[string]error{}}
+		poll := verify.Poll{Answers: answers, Failed: map[string]error{}}
 		if errors.As(err, &failed) {
 			for _, one := range failed.Failed {
-				look.Failed[one.Node] = one.Err
+				poll.Failed[one.Node] = one.Err
 			}
 		}
-		if doc, err = v.Buckets.Get(ctx, bucket); err != nil {
+		if doc, err = in.Buckets.Get(ctx, bucket); err != nil {
 			return nil, nil, err
 		}
-		look.Map = doc.Map
+		poll.Map = doc.Map
 		if vbs != nil {
-			look.Map = make(vbmap.Map, len(doc.Map))
+			poll.Map = make(vbmap.Map, len(doc.Map))
 			for _, vb := range vbs {
-				look.Map[vb] = doc.Map[vb]
+				poll.Map[vb] = doc.Map[vb]
 			}
 		}
-		if !progress.Add(look, time.Now()) || time.Since(began) > catchingUp {
-			return progress.Verdicts(), look.Map, nil
+		if !progress.Add(poll, time.Now()) || time.Since(began) > catchUpTimeout {
+			return progress.Verdicts(), poll.Map, nil
 		}
-		select {
-		case <-time.After(pause):
-			pause = min(2*pause, lastLook)
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, pause) {
 			return nil, nil, context.Cause(ctx)
 		}
+		pause = min(2*pause, maxPollInterval)
 	}
 }
 
-// missingReplicas notes the replicas that a chain lacks.
+// missingReplicas reports the replicas that a chain lacks.
 func missingReplicas(r *cluster.VerifyReport, vb uint16, chain vbmap.Chain, replicas int) {
 	for range replicas - len(chain.Replicas()) {
 		r.Differences = append(r.Differences, cluster.ReplicaDifference{
@@ -142,7 +135,7 @@ func differenceOf(v verify.Verdict) cluster.ReplicaDifference {
 	case verify.Behind:
 		d.Kind, d.Text = cluster.DiffersBehind, fmt.Sprintf("%d changes behind, and not catching up", v.Behind)
 		if v.Streaming {
-			d.Text = fmt.Sprintf("%d changes behind after %v", v.Behind, verifyPatience)
+			d.Text = fmt.Sprintf("%d changes behind after %v", v.Behind, catchUpStall)
 		}
 		d.Consequence = fmt.Sprintf("these changes are lost if %s fails now", v.Active)
 	case verify.OtherHistory:
@@ -167,14 +160,14 @@ type copiesOfBucket struct {
 	values bool
 }
 
-// documents compares the documents of replicas that have caught up with their actives, and returns the replicas that are equal.
-func (v replicaVerifier) documents(ctx context.Context, of copiesOfBucket, replicas []verify.Verdict, report *cluster.VerifyReport) (equal []verify.Verdict) {
+// verifyDocuments compares the documents of replicas that have caught up with their actives, and returns the replicas that are equal.
+func (in *Inspector) verifyDocuments(ctx context.Context, of copiesOfBucket, replicas []verify.Verdict, report *cluster.VerifyReport) (equal []verify.Verdict) {
 	var mu sync.Mutex
 	var group errgroup.Group
 	group.SetLimit(documentsAtOnce)
 	for _, r := range replicas {
 		group.Go(func() error {
-			found, read, err := v.compare(ctx, of, r.Replica)
+			found, read, err := in.compareCopies(ctx, of, r.Replica)
 			mu.Lock()
 			defer mu.Unlock()
 			report.DocumentsRead += read
@@ -197,14 +190,14 @@ func (v replicaVerifier) documents(ctx context.Context, of copiesOfBucket, repli
 	return equal
 }
 
-// compare compares two copies, several times if they differ, and returns the differences that remain.
-func (v replicaVerifier) compare(ctx context.Context, of copiesOfBucket, r verify.Replica) (found []verify.Difference, read int, err error) {
+// compareCopies compares two copies, several times if they differ, and returns the differences that remain.
+func (in *Inspector) compareCopies(ctx context.Context, of copiesOfBucket, r verify.Replica) (found []verify.Difference, read int, err error) {
 	for round := range documentRounds {
-		active, closeActive, err := v.read(ctx, of, r.Active, r.VB)
+		active, closeActive, err := in.openCopy(ctx, of, r.Active, r.VB)
 		if err != nil {
 			return nil, read, &cluster.NodeError{Node: r.Active, Err: err}
 		}
-		replica, closeReplica, err := v.read(ctx, of, r.Node, r.VB)
+		replica, closeReplica, err := in.openCopy(ctx, of, r.Node, r.VB)
 		if err != nil {
 			closeActive()
 			return nil, read, &cluster.NodeError{Node: r.Node, Err: err}
@@ -225,22 +218,20 @@ func (v replicaVerifier) compare(ctx context.Context, of copiesOfBucket, r verif
 		if found = now; len(found) == 0 {
 			return nil, read, nil
 		}
-		select { // gives writes that are under way time to arrive
-		case <-time.After(firstLook << (2 * round)):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, minPollInterval<<(2*round)) { // gives writes that are under way time to arrive
 			return nil, read, context.Cause(ctx)
 		}
 	}
 	return found, read, nil
 }
 
-// read opens a stream of a copy's documents, up to its current high seqno.
-func (v replicaVerifier) read(ctx context.Context, of copiesOfBucket, node string, vb uint16) (docs verify.Documents, done func(), err error) {
-	now, err := enginecmd.Ask(ctx, v.Engines, explainLimit, node, of.bucket, enginecmd.ReadPosition{VB: vb})
+// openCopy opens a stream of a copy's documents, up to its current high seqno.
+func (in *Inspector) openCopy(ctx context.Context, of copiesOfBucket, node string, vb uint16) (docs verify.Documents, done func(), err error) {
+	now, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, of.bucket, enginecmd.ReadPosition{VB: vb})
 	if err != nil {
 		return docs, nil, err
 	}
-	copies, known := v.Access(node, false)
+	copies, known := in.Access(node, false)
 	if !known {
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)
 	}
@@ -250,12 +241,8 @@ func (v replicaVerifier) read(ctx context.Context, of copiesOfBucket, node strin
 
 // describeDocuments names some of the documents that differ.
 func describeDocuments(found []verify.Difference) string {
-	text := fmt.Sprintf("%d documents differ", len(found))
-	for i, d := range found[:min(len(found), namedDocuments)] {
-		separator := ": "
-		if i > 0 {
-			separator = ", "
-		}
+	var named []string
+	for _, d := range found[:min(len(found), namedDocuments)] {
 		_, key, err := mcbp.SplitCollection([]byte(d.Key))
 		if err != nil {
 			key = []byte(d.Key)
@@ -267,7 +254,7 @@ func describeDocuments(found []verify.Difference) string {
 		case d.Active == 0:
 			what = "should not be there"
 		}
-		text += fmt.Sprintf("%s%q %s", separator, key, what)
+		named = append(named, fmt.Sprintf("%q %s", key, what))
 	}
-	return text
+	return fmt.Sprintf("%d documents differ: %s", len(found), strings.Join(named, ", "))
 }

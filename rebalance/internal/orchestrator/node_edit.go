@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -232,12 +233,10 @@ func (c *Control) stopReplications(ctx context.Context, m addressChange, buckets
 		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
 	c.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
-	select {
-	case <-time.After(time.Until(c.Router.Remote.Release(name))):
-		return nil
-	case <-ctx.Done():
+	if !timing.Sleep(ctx, time.Until(c.Router.Remote.Release(name))) {
 		return context.Cause(ctx)
 	}
+	return nil
 }
 
 var errAgentSilent = errors.New("the old agent does not answer")

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -93,9 +94,7 @@ func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.M
 			if !nodes.MayBeWarmingUp(err) || gone {
 				return err
 			}
-			select {
-			case <-time.After(warmUpInterval):
-			case <-loading.Done():
+			if !timing.Sleep(loading, warmUpInterval) {
 				return errors.Join(err, context.Cause(ctx))
 			}
 		}

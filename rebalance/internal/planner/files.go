@@ -17,7 +17,7 @@ import (
 
 // ChooseFiles sets Files and NoFiles in the moves of a bucket that asks for files. If a fact can't be determined, the copy uses DCP.
 func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.Plan) {
-	config, err := p.Nodes.Creator.Config(ctx, bucket)
+	config, err := p.Creator.Config(ctx, bucket)
 	if err == nil && config.Copy != cluster.CopyFiles {
 		return
 	}
@@ -33,9 +33,9 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 				nodes = lists.Union(nodes, copies, []string{plan.From})
 			}
 		}
-		facts.has = p.Nodes.survey(ctx, bucket, nodes)
+		facts.has = p.survey(ctx, bucket, nodes)
 		facts.support, _ = engineconn.Each(nodes, func(node string) (enginecmd.FileSupport, error) { // errors are part of the answers
-			return p.Nodes.fileSupport(ctx, node, bucket, others), nil
+			return p.fileSupport(ctx, node, bucket, others), nil
 		})
 	}
 	facts.choose(plans)
@@ -45,17 +45,17 @@ func (p *Planner) ChooseFiles(ctx context.Context, bucket string, plans []move.P
 func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string, error) {
 	all, err := p.Buckets.Choose(ctx, nil)
 	return slices.DeleteFunc(all, func(other string) bool {
-		config, err := p.Nodes.Creator.Config(ctx, other)
+		config, err := p.Creator.Config(ctx, other)
 		return other == bucket || err == nil && config.Eviction != cluster.FullEviction
 	}), err
 }
 
 // fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the downloads of its
 // own bucket, so the node must not be downloading for any other bucket.
-func (s *Surveyor) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
-	is, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
+func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
+	is, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
 	if engineconn.WithoutBucket(err) {
-		is, err = enginecmd.Ask(ctx, s.Send, surveyLimit, node, "", enginecmd.ReadFileSupport{})
+		is, err = enginecmd.Ask(ctx, p.Send, surveyTimeout, node, "", enginecmd.ReadFileSupport{})
 	}
 	if err != nil {
 		return enginecmd.FileSupport{NoFiles: err.Error()}
@@ -64,7 +64,7 @@ func (s *Surveyor) fileSupport(ctx context.Context, node, bucket string, others 
 		if is != (enginecmd.FileSupport{}) {
 			break
 		}
-		switch running, err := enginecmd.Ask(ctx, s.Send, surveyLimit, node, other, enginecmd.CountDownloads{}); {
+		switch running, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, other, enginecmd.CountDownloads{}); {
 		case running > 0:
 			is.NoDownloads = fmt.Sprintf("a download for bucket %q is still running", other)
 		case err != nil && !engineconn.WithoutBucket(err):
@@ -74,7 +74,7 @@ func (s *Surveyor) fileSupport(ctx context.Context, node, bucket string, others 
 	return is
 }
 
-// fileFacts is everything that decides which copies of a bucket are files. The maps are by node.
+// fileFacts decide which new copies of a bucket are built from files. The maps are by node.
 type fileFacts struct {
 	// unread is why the buckets or their settings could not be read.
 	unread   error
@@ -134,7 +134,8 @@ func (f fileFacts) obstacle(plan move.Plan, node string, incoming uint64) string
 		return "the vbucket is empty"
 	case active.FileBytes > move.MaxFileBytes:
 		return fmt.Sprintf("the file is larger than %d MiB", move.MaxFileBytes>>20)
-	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items: // reading the documents back into memory would cost more than DCP
+	case node == plan.To && 4*(active.Items-min(active.NonResident, active.Items)) > active.Items:
+		// Reading the documents back into memory would cost more than DCP.
 		return "the copy will be active, and more than a quarter of the documents are in memory"
 	}
 	return ""

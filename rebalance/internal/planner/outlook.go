@@ -64,7 +64,7 @@ func (o *Outlook) forecast(doc store.BucketDoc, nodes []cluster.Node) *forecast 
 	return f
 }
 
-// Keep forgets buckets that are gone.
+// Keep drops the forecasts of all buckets but these.
 func (o *Outlook) Keep(docs []store.BucketDoc) {
 	there := map[string]*forecast{}
 	o.mu.Lock()
@@ -98,6 +98,7 @@ func basisOf(doc store.BucketDoc, nodes []cluster.Node) uint64 {
 	return hash.Sum64()
 }
 
+// OutlookName is the name of the [OutlookProcess].
 const OutlookName = "outlook"
 
 // OutlookProcess computes forecasts one at a time.
@@ -112,7 +113,7 @@ type OutlookProcess struct {
 
 type forecastMade struct{}
 
-// Init forgets what an earlier process may have left undone.
+// Init drops all forecasts, because an earlier process may have died before it completed them.
 func (p *OutlookProcess) Init(*actors.Context) error {
 	p.Keep(nil)
 	return nil
@@ -167,5 +168,5 @@ func (p *OutlookProcess) current(f *forecast) bool {
 	return p.forecasts[f.doc.Name] == f
 }
 
-// OutlookLimit is how long a status waits for maps that are being made.
-const OutlookLimit = time.Second
+// OutlookTimeout is how long a status waits for maps that are being made.
+const OutlookTimeout = time.Second

@@ -182,38 +182,27 @@ func kindOf(p move.Plan) cluster.MoveKind {
 // countCopies counts the copies on each node, before and after.
 func countCopies(doc store.BucketDoc, target vbmap.Map) map[string]cluster.NodePlan {
 	counts := map[string]cluster.NodePlan{}
-	count := func(node string, add func(*cluster.NodePlan)) {
-		if node != vbmap.Undefined {
+	count := func(add func(*cluster.NodePlan), nodes ...string) {
+		for _, node := range lists.Exclude(nodes, vbmap.Undefined) {
 			c := counts[node]
 			add(&c)
 			counts[node] = c
 		}
 	}
-	for _, node := range doc.Servers {
-		count(node, func(*cluster.NodePlan) {})
-	}
-	for vb, chain := range doc.Map {
-		count(chain.Active(), func(c *cluster.NodePlan) { c.ActivesBefore++ })
-		for _, node := range chain.Replicas() {
-			count(node, func(c *cluster.NodePlan) { c.ReplicasBefore++ })
-		}
-		for _, node := range lists.Exclude(chain, target[vb]...) {
-			count(node, func(c *cluster.NodePlan) { c.Dropped++ })
-		}
-	}
-	for vb, chain := range target {
-		count(chain.Active(), func(c *cluster.NodePlan) { c.ActivesAfter++ })
-		for _, node := range chain.Replicas() {
-			count(node, func(c *cluster.NodePlan) { c.ReplicasAfter++ })
-		}
-		for _, node := range lists.Exclude(chain, doc.Map[vb]...) {
-			count(node, func(c *cluster.NodePlan) { c.Built++ })
-		}
+	count(func(*cluster.NodePlan) {}, doc.Servers...) // servers without copies are listed too
+	for vb, before := range doc.Map {
+		after := target[vb]
+		count(func(c *cluster.NodePlan) { c.ActivesBefore++ }, before.Active())
+		count(func(c *cluster.NodePlan) { c.ActivesAfter++ }, after.Active())
+		count(func(c *cluster.NodePlan) { c.ReplicasBefore++ }, before.Replicas()...)
+		count(func(c *cluster.NodePlan) { c.ReplicasAfter++ }, after.Replicas()...)
+		count(func(c *cluster.NodePlan) { c.Dropped++ }, lists.Exclude(before, after...)...)
+		count(func(c *cluster.NodePlan) { c.Built++ }, lists.Exclude(after, before...)...)
 	}
 	return counts
 }
 
-// OfMove refuses a vbucket that has copies but no active.
+// OfMove plans the move of one vbucket. It refuses a vbucket that has copies but no active.
 func OfMove(vb uint16, old, new vbmap.Chain) (move.Plan, error) {
 	plan, ok := move.NewPlan(vb, old, new)
 	switch {

@@ -8,11 +8,14 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/capacity"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -28,9 +31,13 @@ type Planner struct {
 	Members *catalog.Members
 	Buckets *catalog.Buckets
 	Workers *nodes.Workers
-	Nodes   *Surveyor
-	Seed    uint64
-	Log     *slog.Logger
+	Creator *nodes.Creator
+	Health  *health.Monitor
+	// Send queries the engines, and Settings has the configured sizes of their disks.
+	Send     enginecmd.Send
+	Settings *atomic.Pointer[settings.Live]
+	Seed     uint64
+	Log      *slog.Logger
 }
 
 // pastMaps returns the maps that may be useful again.
@@ -59,7 +66,7 @@ func Places(nodes []cluster.Node) []vbmap.Node {
 	return named
 }
 
-// sizesOf returns the document counts in place of vbucket sizes, nil if some are unknown.
+// sizesOf returns the document counts as an estimate of the vbuckets' sizes, or nil if some are unknown.
 func sizesOf(doc store.BucketDoc, items map[uint16]uint64) []int64 {
 	sizes := make([]int64, doc.VBuckets)
 	for vb := range sizes {
@@ -75,7 +82,7 @@ func sizesOf(doc store.BucketDoc, items map[uint16]uint64) []int64 {
 // maxItems is more than any vbucket has.
 const maxItems = 1 << 40
 
-// Make says what a rebalance would do.
+// Make returns the plan for a rebalance.
 func (p *Planner) Make(ctx context.Context, request cluster.Request) (*cluster.Plan, error) {
 	draft, err := p.draft(ctx, request)
 	if err != nil {
@@ -126,28 +133,28 @@ func (p *Planner) draft(ctx context.Context, request cluster.Request) (draft, er
 		if err != nil {
 			return draft{}, err
 		}
-		has := p.Nodes.survey(ctx, name, lists.Union(doc.Servers, settings.NamesOf(kept)))
+		has := p.survey(ctx, name, lists.Union(doc.Servers, settings.NamesOf(kept)))
 		items := itemsOf(doc, func(node string, vb uint16) (uint64, bool) { size, ok := has[node].Copies[vb]; return size.Items, ok })
 		target, err := p.Target(ctx, doc, kept, items)
 		if err != nil {
 			return draft{}, err
 		}
 		buckets = append(buckets, bucketDraft{doc, target, items})
-		judged = append(judged, p.Nodes.judged(ctx, doc, target, has))
+		judged = append(judged, p.judged(ctx, doc, target, has))
 	}
 	return draft{kept, buckets, capacity.Judge(judged)}, nil
 }
 
-// roomLimit is how long the check for room may delay the start of a rebalance.
-const roomLimit = 5 * time.Second
+// roomTimeout is how long the check for room may delay the start of a rebalance.
+const roomTimeout = 5 * time.Second
 
-// CheckRoom returns a *[NoRoomError] if nodes certainly lack memory or disk for a rebalance. All other problems are left for the
+// CheckRoom returns a *[cluster.NoRoomError] if nodes certainly lack memory or disk for a rebalance. All other problems are left for the
 // rebalance itself to report.
 func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error {
 	if request.Force {
 		return nil
 	}
-	limit := roomLimit
+	limit := roomTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/2) // leave the rest of the time for starting the rebalance
 	}
@@ -166,8 +173,8 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 		if err != nil {
 			return nil
 		}
-		has := p.Nodes.survey(ctx, bucket.Name, lists.Union(doc.Servers, NodeNames(request.Plan)))
-		judged = append(judged, p.Nodes.judged(ctx, doc, bucket.Target, has))
+		has := p.survey(ctx, bucket.Name, lists.Union(doc.Servers, NodeNames(request.Plan)))
+		judged = append(judged, p.judged(ctx, doc, bucket.Target, has))
 	}
 	return shortage(capacity.Judge(judged))
 }
@@ -202,7 +209,7 @@ func itemsOf(doc store.BucketDoc, counted func(node string, vb uint16) (uint64, 
 	return items
 }
 
-// Check returns why a plan cannot be executed now, as a *[PlanChangedError] if something has changed.
+// Check returns why a plan cannot be executed now, as a *[cluster.PlanChangedError] if something has changed.
 func (p *Planner) Check(ctx context.Context, plan *cluster.Plan) error {
 	if _, err := p.NodesOf(plan); err != nil {
 		return err
@@ -242,8 +249,7 @@ func (p *Planner) NodesOf(plan *cluster.Plan) ([]cluster.Node, error) {
 			return nil, &cluster.PlanChangedError{What: fmt.Sprintf("node %q is %s", node.Name, member.Membership)}
 		case node.Group != planned.Group:
 			return nil, &cluster.PlanChangedError{What: fmt.Sprintf("node %q is in group %q, was in %q", node.Name, node.Group, planned.Group)}
-		}
-		if node.Weight != planned.Weight {
+		case node.Weight != planned.Weight:
 			return nil, &cluster.PlanChangedError{What: fmt.Sprintf("node %q has weight %d, had %d", node.Name, node.Weight, planned.Weight)}
 		}
 		nodes[i] = node

@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// KV engines do not tell what their disks have left; then the configuration may.
-func TestTheConfigurationSaysWhatDisksHold(t *testing.T) {
-	s := &Surveyor{Health: health.New(health.Options{}), Settings: new(atomic.Pointer[settings.Live])}
+// KV engines don't report their free disk space, so the configuration may give the size of the disk.
+func TestFreeDiskIsTheLowerOfMeasuredAndConfigured(t *testing.T) {
+	s := &Planner{Health: health.New(health.Options{}), Settings: new(atomic.Pointer[settings.Live])}
 	s.Settings.Store(settings.Of((&cluster.Config{DiskSpace: map[string]int64{"n0": 1000}})))
 	assert.EqualValues(t, 700, *s.freeDisk("n0", health.Disk{Used: 300}))
 	assert.Zero(t, *s.freeDisk("n0", health.Disk{Used: 2000}), "it uses more than it has")

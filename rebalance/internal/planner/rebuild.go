@@ -107,8 +107,8 @@ func NextRebuild(docs []store.BucketDoc, members []cluster.Node, avoid Avoid) (w
 func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, which Rebuild, avoid Avoid) error {
 	var judged []capacity.Bucket
 	for _, doc := range docs {
-		has := p.Nodes.survey(ctx, doc.Name, lists.Union(doc.Servers))
-		judged = append(judged, p.Nodes.judged(ctx, doc, Fill(doc, p.Members.Active(), which, avoid), has))
+		has := p.survey(ctx, doc.Name, lists.Union(doc.Servers))
+		judged = append(judged, p.judged(ctx, doc, Fill(doc, p.Members.Active(), which, avoid), has))
 	}
 	return cmp.Or(ctx.Err(), shortage(capacity.Judge(judged)))
 }

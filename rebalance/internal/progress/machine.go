@@ -73,7 +73,7 @@ func (m *Machine) Pause(paused bool, now time.Time) {
 	m.paused, m.pace, m.advanced = paused, nil, now
 }
 
-// Stop notes that the rebalance is being stopped.
+// Stop records that the rebalance is being stopped.
 func (m *Machine) Stop(now time.Time) {
 	m.stopping, m.advanced = true, now
 }
@@ -104,7 +104,7 @@ func (m *Machine) PlannedMoves(plans []move.Plan, now time.Time) {
 func (m *Machine) Counted(needs []CopyNeed) {
 	for _, need := range needs {
 		if p := m.moves[need.VB]; p != nil {
-			m.change(p, func() { p.needs(need.Node, need.Items) })
+			m.change(p, func() { p.setTotal(need.Node, need.Items) })
 		}
 	}
 }
@@ -141,8 +141,8 @@ func (m *Machine) Stepped(vb uint16, step cluster.Step, waiting string, now time
 	}
 }
 
-// Told records what a move waits for, and how many documents its new copies lack.
-func (m *Machine) Told(vb uint16, waiting string, missing map[string]uint64, now time.Time) {
+// Waiting records what a move waits for, and how many documents its new copies lack.
+func (m *Machine) Waiting(vb uint16, waiting string, missing map[string]uint64, now time.Time) {
 	p := m.inFlight[vb]
 	if p == nil {
 		return
@@ -150,7 +150,7 @@ func (m *Machine) Told(vb uint16, waiting string, missing map[string]uint64, now
 	p.waiting = waiting
 	for node, items := range missing {
 		m.change(p, func() {
-			if p.lacks(node, items) {
+			if p.setMissing(node, items) {
 				p.advanced, m.advanced = now, now
 			}
 		})

@@ -109,7 +109,7 @@ func TestProgressIsPlausibleWhateverComes(t *testing.T) {
 			"counted": func(*rapid.T) { a.Counted([]CopyNeed{{vb(), node.Draw(t, "node"), items()}}) },
 			"began":   func(*rapid.T) { a.Began(vb(), a.at) },
 			"stepped": func(*rapid.T) { a.Stepped(vb(), rapid.SampledFrom(steps).Draw(t, "step"), "", a.at) },
-			"told":    func(*rapid.T) { v := vb(); a.Told(v, "", map[string]uint64{node.Draw(t, "node"): items()}, a.at) },
+			"told":    func(*rapid.T) { v := vb(); a.Waiting(v, "", map[string]uint64{node.Draw(t, "node"): items()}, a.at) },
 			"seqnos":  func(*rapid.T) { a.Seqnos(map[uint16]workercmd.Seqnos{vb(): {High: items()}}, a.at) },
 			"ended": func(*rapid.T) {
 				a.Ended(vb(), rapid.SampledFrom([]error{nil, cluster.ErrStopped}).Draw(t, "err"), a.at)
@@ -282,15 +282,15 @@ func TestItemsAreATriState(t *testing.T) {
 
 	a.Began(0, a.at)
 	a.Stepped(0, cluster.StepBackfill, "", a.at)
-	a.Told(0, "", map[string]uint64{"n1": 40}, a.at)
+	a.Waiting(0, "", map[string]uint64{"n1": 40}, a.at)
 	assert.Equal(t, cluster.Amount{Done: 60, Total: 220, Known: cluster.Counted}, items())
-	a.Told(0, "", map[string]uint64{"n1": 90}, a.at)
+	a.Waiting(0, "", map[string]uint64{"n1": 90}, a.at)
 	assert.Equal(t, cluster.Amount{Done: 60, Total: 220, Known: cluster.Counted}, items(), "writes come; what is there does not go away")
-	a.Told(0, "", map[string]uint64{"n1": 120}, a.at)
+	a.Waiting(0, "", map[string]uint64{"n1": 120}, a.at)
 	assert.Equal(t, cluster.Amount{Done: 60, Total: 240, Known: cluster.Counted}, items())
 	a.Stepped(0, cluster.StepPersist, "", a.at)
 	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items())
-	a.Told(0, "", map[string]uint64{"n1": 500}, a.at)
+	a.Waiting(0, "", map[string]uint64{"n1": 500}, a.at)
 	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items(), "late news")
 	a.Ended(0, nil, a.at)
 	a.Counted([]CopyNeed{{0, "n1", 130}})
@@ -340,11 +340,11 @@ func TestHistory_30_ARebalanceWithoutProgressIsReportedAsStuck(t *testing.T) {
 		"a move's next step":    func(a *diary) { a.Stepped(0, cluster.StepPersist, "", a.at) },
 		"a copy is less behind": func(a *diary) { a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 8}}, a.at) },
 		"a disk goes on":        func(a *diary) { a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7, Persisted: 3}}, a.at) },
-		"less is left":          func(a *diary) { a.Told(0, "", map[string]uint64{"n1": 4}, a.at) },
+		"less is left":          func(a *diary) { a.Waiting(0, "", map[string]uint64{"n1": 4}, a.at) },
 	} {
 		t.Run(what, func(t *testing.T) {
 			a := begin()
-			a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
+			a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
 			a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, a.at)
 			last := a.at
 			assert.Zero(t, a.wait(threshold-time.Second))
@@ -357,9 +357,9 @@ func TestHistory_30_ARebalanceWithoutProgressIsReportedAsStuck(t *testing.T) {
 				require.Len(t, stuck.Moves, 2)
 				assert.Equal(t, "vb 0 n0→n1 at backfill: n1: backfill of 0; vb 1 n0→n1 at backfill: n1: backfill of 1", stuck.String())
 				a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}, 3: {High: 9}}, a.at)
-				a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
-				a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 50}, a.at)
-				a.Told(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
+				a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
+				a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 50}, a.at)
+				a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
 				assert.Zero(t, a.wait(threshold))
 			}
 			advance(a)

@@ -96,7 +96,7 @@ func (p *moveProgress) filled() bool {
 	return true
 }
 
-// fill notes that the copies have all documents.
+// fill records that the copies have all documents.
 func (p *moveProgress) fill() {
 	for i := range p.copies {
 		p.copies[i].items.done = p.copies[i].items.total
@@ -111,9 +111,9 @@ func (p *moveProgress) copy(node string) *copyProgress {
 	return &p.copies[i]
 }
 
-// needs records how many documents a copy lacked when the bucket was planned. If the producer has reported more, the higher
+// setTotal records how many documents a copy lacked when the bucket was planned. If the producer has reported more, the higher
 // number counts.
-func (p *moveProgress) needs(node string, items uint64) {
+func (p *moveProgress) setTotal(node string, items uint64) {
 	c := p.copy(node)
 	if c == nil {
 		return
@@ -128,9 +128,9 @@ func (p *moveProgress) needs(node string, items uint64) {
 	}
 }
 
-// lacks records how many documents the producer still has to send. Writes can raise that number, but this does not lower what the
-// copy has. lacks reports whether the number is lower than ever before.
-func (p *moveProgress) lacks(node string, left uint64) (advanced bool) {
+// setMissing records how many documents the producer still has to send. Writes can raise that number, but they don't lower the count of
+// documents done. It reports whether the number is lower than ever before.
+func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	c := p.copy(node)
 	if c == nil || p.filled() {
 		return false
@@ -250,7 +250,7 @@ func CopyNeeds(plans []move.Plan, answers map[string]workercmd.Copies) []CopyNee
 			continue
 		}
 		for _, node := range plan.Build {
-			if answer, told := answers[node]; told {
+			if answer, answered := answers[node]; answered {
 				items := answer.Copies[plan.VB].Items
 				needs = append(needs, CopyNeed{VB: plan.VB, Node: node, Items: active.Items - min(items, active.Items)})
 			}

@@ -11,13 +11,13 @@ const (
 	// rateWindow is the time span for rates and estimates, or the time of the last rateMoves moves if that is longer.
 	rateWindow = 2 * time.Minute
 	rateMoves  = 20
-	// leastSpan is how long the moves must have run before there is a rate.
-	leastSpan = time.Second
+	// minSpan is how long the moves must have run before there is a rate.
+	minSpan = time.Second
 	// longestEstimate caps the estimates that are shown.
 	longestEstimate = 1000 * time.Hour
 
-	sampleEvery = 2 * time.Second
-	mostSamples = 256
+	sampleInterval = 2 * time.Second
+	maxSamples     = 256
 )
 
 // progressSample is the current bucket's progress at one moment.
@@ -39,14 +39,14 @@ type pace []progressSample
 // rateMoves.
 func (p *pace) add(latest progressSample) {
 	s := *p
-	if len(s) > 0 && latest.at.Sub(s[len(s)-1].at) < sampleEvery {
+	if len(s) > 0 && latest.at.Sub(s[len(s)-1].at) < sampleInterval {
 		return
 	}
 	for len(s) > 1 && latest.at.Sub(s[1].at) >= rateWindow && latest.work-s[1].work >= rateMoves {
 		s = slices.Delete(s, 0, 1)
 	}
-	if len(s) >= mostSamples {
-		s = slices.Delete(s, mostSamples/4, mostSamples/4+1)
+	if len(s) >= maxSamples {
+		s = slices.Delete(s, maxSamples/4, maxSamples/4+1)
 	}
 	*p = append(s, latest)
 }
@@ -54,7 +54,7 @@ func (p *pace) add(latest progressSample) {
 // estimate returns the rate from the oldest sample until now, and how long the rest of the bucket takes at that rate: its
 // moves or its documents, whichever takes longer.
 func (p pace) estimate(now progressSample) (rate cluster.Rate, remaining time.Duration, known bool) {
-	if len(p) == 0 || now.at.Sub(p[0].at) < leastSpan {
+	if len(p) == 0 || now.at.Sub(p[0].at) < minSpan {
 		return cluster.Rate{}, 0, false
 	}
 	from := p[0]

@@ -63,7 +63,7 @@ func shortenReport(r *cluster.Report) {
 		return
 	}
 	at := func(p place) cluster.VBucketReport { return r.Buckets[p.bucket].VBuckets[p.move] }
-	slices.SortStableFunc(places, func(a, b place) int { return mostTelling(at(a), at(b)) })
+	slices.SortStableFunc(places, func(a, b place) int { return byInterest(at(a), at(b)) })
 	places = places[:listedMoves]
 	slices.SortFunc(places, func(a, b place) int { return cmp.Or(cmp.Compare(a.bucket, b.bucket), cmp.Compare(a.move, b.move)) })
 	kept := make([][]cluster.VBucketReport, len(r.Buckets))
@@ -87,8 +87,8 @@ func WithoutMoves(r cluster.Report) cluster.Report {
 	return r
 }
 
-// mostTelling sorts the moves that were not completed first, and then the slowest.
-func mostTelling(a, b cluster.VBucketReport) int {
+// byInterest sorts the moves that were not completed first, and then the slowest.
+func byInterest(a, b cluster.VBucketReport) int {
 	if done := a.Outcome == cluster.MoveDone; done != (b.Outcome == cluster.MoveDone) {
 		if done {
 			return 1

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -243,9 +244,7 @@ func (w *bucketWork) finish(ctx context.Context) error {
 	}
 	w.Janitor.ReleaseSnapshots(ctx, doc) // the janitor will no longer check the nodes that leave
 	w.publish(ctx)                       // the last map that the leaving nodes get
-	select {
-	case <-time.After(LastMapPause):
-	case <-ctx.Done():
+	if !timing.Sleep(ctx, LastMapPause) {
 		return context.Cause(ctx)
 	}
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error {
@@ -305,9 +304,7 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 				}
 			}
 		}
-		select {
-		case <-time.After(verifyInterval):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, verifyInterval) {
 			return context.Cause(ctx)
 		}
 	}

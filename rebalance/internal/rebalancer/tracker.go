@@ -88,7 +88,7 @@ func (t *Tracker) observe(c *actors.Context, msg any) bool {
 	case moveStepped:
 		machine.Stepped(m.vb, m.step, m.waiting, m.at)
 	case moveWaits:
-		machine.Told(m.vb, m.waiting, m.missing, now)
+		machine.Waiting(m.vb, m.waiting, m.missing, now)
 	case moveDownloads:
 		machine.Downloading(m.vb, now)
 	case moveCopied:

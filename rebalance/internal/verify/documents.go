@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"iter"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -58,13 +59,13 @@ const maxOpen = 200_000
 // ErrTooMany means that too many documents differed at the same time to tell which differences are real.
 var ErrTooMany = errors.New("too many documents differ, or they change too fast to be compared")
 
-// half is a version that has been read from only one of the copies so far.
-type half struct {
+// unmatched is a version that has been read from only one of the copies so far.
+type unmatched struct {
 	Document
 	replica bool
 }
 
-func (h half) alone() Difference {
+func (h unmatched) difference() Difference {
 	if h.replica {
 		return Difference{Key: h.Key, Replica: h.Seqno}
 	}
@@ -83,7 +84,7 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 		return nil, 0, err
 	}
 	r, err, moreR := nextReplica()
-	open := map[string]half{}
+	open := map[string]unmatched{}
 	wrong := map[string]Difference{}
 	for err == nil && (moreA || moreR) && len(open)+len(wrong) <= maxOpen {
 		count++
@@ -100,9 +101,9 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 			wrong[a.Key] = Difference{Key: a.Key, Active: a.Seqno}
 			wrong[r.Key] = Difference{Key: r.Key, Replica: r.Seqno}
 		default:
-			only, end := half{a, false}, replica.End
+			only, end := unmatched{a, false}, replica.End
 			if !fromActive {
-				only, end = half{r, true}, active.End
+				only, end = unmatched{r, true}, active.End
 			}
 			older, known := open[only.Key]
 			delete(wrong, only.Key)
@@ -112,7 +113,7 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 			}
 			open[only.Key] = only
 			if only.Deleted && known && !older.Deleted && older.replica != only.replica {
-				wrong[only.Key] = older.alone() // the other copy still has it
+				wrong[only.Key] = older.difference() // the other copy still has it
 			}
 		}
 		if fromActive {
@@ -135,16 +136,11 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 		if h.replica {
 			other = active.Purged
 		}
-		switch {
-		case h.Deleted && h.Seqno <= other: // the other copy has purged the deletion
-		default:
-			wrong[key] = h.alone()
+		if !h.Deleted || h.Seqno > other { // otherwise the other copy has purged the deletion
+			wrong[key] = h.difference()
 		}
 	}
-	for _, d := range wrong {
-		found = append(found, d)
-	}
-	slices.SortFunc(found, func(a, b Difference) int {
+	found = slices.SortedFunc(maps.Values(wrong), func(a, b Difference) int {
 		return cmp.Or(cmp.Compare(max(a.Active, a.Replica), max(b.Active, b.Replica)), strings.Compare(a.Key, b.Key))
 	})
 	return found, count, nil

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Replica is a replica that the map wants.
+// Replica is a replica that should exist according to the map.
 type Replica struct {
 	VB           uint16
 	Active, Node string
@@ -51,8 +51,8 @@ const (
 	NoAnswer
 )
 
-// Look is one poll: the nodes' reports about their copies, and the map as it was read afterwards.
-type Look struct {
+// Poll has the nodes' reports about their copies, and the map as it was read afterwards.
+type Poll struct {
 	Map     vbmap.Map
 	Answers map[string]workercmd.Copies
 	Failed  map[string]error
@@ -61,9 +61,9 @@ type Look struct {
 // Progress compares the replicas of a bucket with their actives by history and seqno, over several polls. Each replica has to reach the seqno that its
 // active had at the first poll.
 type Progress struct {
-	// patience is how long a replica may be behind without making progress.
-	patience time.Duration
-	replicas map[Replica]*replica
+	// stallTimeout is how long a replica may be behind without making progress.
+	stallTimeout time.Duration
+	replicas     map[Replica]*replica
 }
 
 // replica is what has been seen of one replica.
@@ -78,12 +78,12 @@ type replica struct {
 }
 
 // NewProgress starts a comparison.
-func NewProgress(patience time.Duration) *Progress {
-	return &Progress{patience: patience, replicas: map[Replica]*replica{}}
+func NewProgress(stallTimeout time.Duration) *Progress {
+	return &Progress{stallTimeout: stallTimeout, replicas: map[Replica]*replica{}}
 }
 
 // Add evaluates a poll, and reports whether another one is needed.
-func (p *Progress) Add(l Look, now time.Time) (again bool) {
+func (p *Progress) Add(l Poll, now time.Time) (again bool) {
 	wanted := map[Replica]bool{}
 	for vb, chain := range l.Map {
 		for _, node := range chain.Replicas() {
@@ -97,14 +97,14 @@ func (p *Progress) Add(l Look, now time.Time) (again bool) {
 	maps.DeleteFunc(p.replicas, func(r Replica, _ *replica) bool { return !wanted[r] }) // forget replicas that have moved
 	for _, r := range p.replicas {
 		if r.verdict.Why != Equal {
-			again = !r.judge(l, now, p.patience) || again
+			again = !r.judge(l, now, p.stallTimeout) || again
 		}
 	}
 	return again
 }
 
 // judge reports whether the verdict is final.
-func (r *replica) judge(l Look, now time.Time, patience time.Duration) (final bool) {
+func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (final bool) {
 	v := &r.verdict
 	for _, node := range []string{v.Active, v.Node} {
 		if err := l.Failed[node]; err != nil {
@@ -123,16 +123,14 @@ func (r *replica) judge(l Look, now time.Time, patience time.Duration) (final bo
 	if is.HighSeqno != r.high {
 		r.high, r.since = is.HighSeqno, now
 	}
-	waited := now.Sub(r.since) >= patience
+	waited := now.Sub(r.since) >= stallTimeout
 	v.Behind = 0
 	switch {
 	case active.State != mcbp.VBucketActive:
 		v.Why = NoActive
 	case is.State != mcbp.VBucketReplica:
 		v.Why = Missing
-	case is.UUID != active.UUID:
-		v.Why = OtherHistory
-	case r.ahead > active.HighSeqno:
+	case is.UUID != active.UUID, r.ahead > active.HighSeqno:
 		v.Why = OtherHistory
 	case min(is.Complete, is.HighSeqno) < r.goal:
 		v.Why, v.Behind = Behind, r.goal-min(is.Complete, is.HighSeqno)

@@ -13,11 +13,11 @@ import (
 )
 
 // seen is one look at vb 0 with its active on a and a replica on b.
-func seen(active, replica workercmd.Copy) Look {
+func seen(active, replica workercmd.Copy) Poll {
 	node := func(c workercmd.Copy) workercmd.Copies {
 		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: c}, Streams: map[uint16]string{0: "a"}}
 	}
-	return Look{Map: vbmap.Map{{"a", "b"}}, Answers: map[string]workercmd.Copies{"a": node(active), "b": node(replica)}}
+	return Poll{Map: vbmap.Map{{"a", "b"}}, Answers: map[string]workercmd.Copies{"a": node(active), "b": node(replica)}}
 }
 
 func activeAt(seqno uint64) workercmd.Copy {
@@ -34,24 +34,24 @@ func TestReplicasAreComparedWhileOthersWrite(t *testing.T) {
 	silent := seen(activeAt(10), workercmd.Copy{})
 	silent.Failed = map[string]error{"b": errors.New("refused")}
 	for name, c := range map[string]struct {
-		looks  []Look
+		looks  []Poll
 		why    Why
 		behind uint64
 		left   bool // undecided in the end
 	}{
-		"equal at once":                     {looks: []Look{seen(activeAt(10), replicaAt(10))}, why: Equal},
-		"empty":                             {looks: []Look{seen(activeAt(0), replicaAt(0))}, why: Equal},
-		"it gets to where the active was":   {looks: []Look{seen(activeAt(10), replicaAt(7)), seen(activeAt(90), replicaAt(10))}, why: Equal},
-		"it does not get there":             {looks: []Look{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(7))}, why: Behind, behind: 3},
-		"it is on its way":                  {looks: []Look{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(8))}, why: Behind, behind: 2, left: true},
-		"it was asked after the active":     {looks: []Look{seen(activeAt(10), replicaAt(11)), seen(activeAt(12), replicaAt(12))}, why: Equal},
-		"it has more than its active":       {looks: []Look{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory},
-		"it lacks parts of a snapshot":      {looks: []Look{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5},
-		"another history":                   {looks: []Look{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
-		"no replica there":                  {looks: []Look{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing},
-		"no active there":                   {looks: []Look{seen(dead, replicaAt(10)), seen(dead, replicaAt(10))}, why: NoActive},
-		"no answer":                         {looks: []Look{silent}, why: NoAnswer},
-		"the history changed in a takeover": {looks: []Look{seen(activeAt(10), other), seen(activeAt(10), replicaAt(10))}, why: Equal},
+		"equal at once":                     {looks: []Poll{seen(activeAt(10), replicaAt(10))}, why: Equal},
+		"empty":                             {looks: []Poll{seen(activeAt(0), replicaAt(0))}, why: Equal},
+		"it gets to where the active was":   {looks: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(90), replicaAt(10))}, why: Equal},
+		"it does not get there":             {looks: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(7))}, why: Behind, behind: 3},
+		"it is on its way":                  {looks: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(8))}, why: Behind, behind: 2, left: true},
+		"it was asked after the active":     {looks: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(12), replicaAt(12))}, why: Equal},
+		"it has more than its active":       {looks: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory},
+		"it lacks parts of a snapshot":      {looks: []Poll{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5},
+		"another history":                   {looks: []Poll{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
+		"no replica there":                  {looks: []Poll{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing},
+		"no active there":                   {looks: []Poll{seen(dead, replicaAt(10)), seen(dead, replicaAt(10))}, why: NoActive},
+		"no answer":                         {looks: []Poll{silent}, why: NoAnswer},
+		"the history changed in a takeover": {looks: []Poll{seen(activeAt(10), other), seen(activeAt(10), replicaAt(10))}, why: Equal},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, now, again := NewProgress(time.Second), time.Time{}, false

@@ -20,8 +20,8 @@ func count(n int, noun string) string {
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// sighting describes how a node went down, and who observed it.
-func sighting(n node) string {
+// describeOutage describes how a node went down, and who observed it.
+func describeOutage(n node) string {
 	switch {
 	case n.BadDisk && n.Machine.Unwritable != "":
 		return fmt.Sprintf("the disk of %s counts as failed: %s", n.Name, n.Reason)
@@ -36,14 +36,14 @@ func sighting(n node) string {
 	return fmt.Sprintf("%s went down. Its agent reports: %s", n.Name, n.Reason)
 }
 
-// sightings returns an incident step for each of the nodes, dated when the node went down.
-func (m *machine) sightings(nodes []string) (steps []cluster.IncidentStep) {
+// outageSteps returns an incident step for each of the nodes, dated when the node went down.
+func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	for _, n := range m.last.Nodes {
 		if at := n.Since; slices.Contains(nodes, n.Name) {
 			if n.BadDisk {
 				at = m.since[n.Name]
 			}
-			steps = append(steps, cluster.IncidentStep{At: at, Text: sighting(n)})
+			steps = append(steps, cluster.IncidentStep{At: at, Text: describeOutage(n)})
 		}
 	}
 	return steps
@@ -57,7 +57,7 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 		i = h.Begin(nodes)
 	}
 	for _, step := range slices.SortedStableFunc(slices.Values(seen), catalog.ByTime) {
-		if !slices.ContainsFunc(h.Incidents[i].Steps, func(told cluster.IncidentStep) bool { return told.Text == step.Text }) {
+		if !slices.ContainsFunc(h.Incidents[i].Steps, func(known cluster.IncidentStep) bool { return known.Text == step.Text }) {
 			h.AddStep(i, step.At, step.Text)
 		}
 	}
@@ -66,9 +66,9 @@ func incidentOf(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep)
 	return i
 }
 
-// tellRefusal records a refusal, unless it repeats the last one, which another manager may have recorded. If seen is empty, the refusal is for an
+// recordRefusal records a refusal, unless it repeats the last one, which another manager may have recorded. If seen is empty, the refusal is for an
 // unfinished failover, whose incident already gives the reason.
-func tellRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
+func recordRefusal(h *catalog.Healing, d *cluster.AutoFailoverDecision, seen []cluster.IncidentStep) {
 	if len(seen) == 0 {
 		return
 	}
@@ -108,7 +108,7 @@ func endRefusal(h *catalog.Healing, at time.Time, text string) {
 }
 
 // refusalOver returns why the open refusal no longer applies, or "".
-func (f *frame) refusalOver() string {
+func (f *facts) refusalOver() string {
 	last := len(f.Incidents) - 1
 	if last < 0 || f.Incidents[last].ToDo == "" {
 		return ""
@@ -125,8 +125,8 @@ func (f *frame) refusalOver() string {
 	return ""
 }
 
-// tellFailover records and counts a failover that is about to begin, and schedules the rebuild.
-func tellFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep, f *frame) {
+// recordFailover records and counts a failover that is about to begin, and schedules the rebuild.
+func recordFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep, f *facts) {
 	i := incidentOf(h, nodes, seen)
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
 	expectReturns(h, nodes, f)

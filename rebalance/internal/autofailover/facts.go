@@ -17,12 +17,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// frame takes a snapshot of the cluster without querying any node. It leaves Witnesses and BadDisk unset.
-func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
+// gatherFacts takes a snapshot of the cluster without querying any node. It leaves Witnesses and BadDisk unset.
+func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error) {
 	doc, view := s.Members.Latest(), s.Snapshot()
-	f := &frame{
+	f := &facts{
 		At: now, Settings: s.current(), Healing: doc.Healing, Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
-		State: view.State, Rebuilding: rebuilding(view), Returning: view.Running != nil && view.Running.Origin.Who == whoReturns,
+		State: view.State, Rebuilding: rebuilding(view), Returning: view.Running != nil && view.Running.Origin.Who == addBackOrigin,
 		Retrying: view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
 	}
 	var failedOver []string
@@ -41,8 +41,8 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 			failedOver = append(failedOver, m.Name)
 		}
 	}
-	well := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	if f.Settings.Mode == cluster.AutoFailoverOff || well && len(failedOver) == 0 && f.Rebuild == nil && len(f.Returns) == 0 {
+	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
+	if f.Settings.Mode == cluster.AutoFailoverOff || healthy && len(failedOver) == 0 && f.Rebuild == nil && len(f.Returns) == 0 {
 		return f, nil
 	}
 	var err error
@@ -64,7 +64,7 @@ func (s *Service) frame(ctx context.Context, now time.Time) (*frame, error) {
 }
 
 // findDamage sets f.Conflicts and f.Losses.
-func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.View) error {
+func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	for _, doc := range f.Buckets {
 		for _, hold := range view.Repairs[doc.Name].Bucket.Held {
@@ -83,17 +83,17 @@ func (s *Service) findDamage(ctx context.Context, f *frame, view orchestrator.Vi
 	return nil
 }
 
-// hearers returns the nodes that replicate from the named node and whose agents are connected. They would notice if its engine were alive.
-func (f *frame) hearers(name string) (hearers []string) {
+// replicaWitnesses returns the nodes that replicate from the named node and whose agents are connected. They would notice if its engine were alive.
+func (f *facts) replicaWitnesses(name string) (replicaWitnesses []string) {
 	connected := f.names(func(n node) bool { return n.Connected })
 	for _, doc := range f.Buckets {
 		for _, chain := range doc.Map {
 			if chain.Active() == name {
-				hearers = lists.Union(hearers, lists.Intersect(chain.Replicas(), connected))
+				replicaWitnesses = lists.Union(replicaWitnesses, lists.Intersect(chain.Replicas(), connected))
 			}
 		}
 	}
-	return hearers
+	return replicaWitnesses
 }
 
 // A probe asks this many agents at a time, and waits probeTimeout for their answers.
