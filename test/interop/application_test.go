@@ -3,6 +3,7 @@ package interop
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -18,6 +19,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"golang.org/x/sync/errgroup"
 )
+
+var appRate = flag.Int("app.rate", 800, "the most durable changes per second that the application makes; it also reads, and uses half as many sessions")
 
 // application uses the unmodified SDK as a shop would. It changes orders durably, and records that in a history. Sessions get only plain
 // changes, and some expire: they aren't judged, but they change vbuckets whenever an engine lets them.
@@ -65,7 +68,7 @@ func (s *site) startApplication(documents, privileged *gocb.Collection, keys int
 			work = func(dice *rand.Rand) { a.useSession(dice, []*gocb.Collection{documents, privileged}[i%2]) }
 		}
 		workers.Go(func() {
-			ticker := time.NewTicker(writeEvery)
+			ticker := time.NewTicker(orderWorkers * time.Second / time.Duration(*appRate))
 			defer ticker.Stop()
 			for ; ctx.Err() == nil; <-ticker.C {
 				work(dice)

@@ -22,10 +22,7 @@ var (
 
 // An engine is killed with a lagging disk, and restarts. Nobody gives a command.
 func TestAnApplicationLosesNothingInSingleCrashes(t *testing.T) {
-	underApplication(t, *kills, func(c *crashing, _, node int) {
-		c.crash(node)
-		c.engines[node].start()
-	})
+	underApplication(t, *kills, func(c *crashing, _, node int) { c.crashAndRestart(node) })
 }
 
 func TestAnApplicationLosesNothingInFailoversAndRebalances(t *testing.T) {
@@ -39,8 +36,7 @@ type crashing struct {
 	app *application
 }
 
-// underApplication makes one fault in each round, and waits until the cluster has recovered.
-func underApplication(t *testing.T, rounds int, fault func(c *crashing, round, node int)) {
+func startCrashing(t *testing.T) *crashing {
 	h := initHosts(newEmptySite(t), 3, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", *appVBuckets), "replicas: 1", fmt.Sprint("replicas: ", *appReplicas))
 	h.start()
 	h.must("auto-failover", "off")
@@ -48,13 +44,24 @@ func underApplication(t *testing.T, rounds int, fault func(c *crashing, round, n
 	h.sdkOptions = "?server_wait_backoff=100" // with the default of 5 s, the SDK would rarely meet an engine before its admission
 	c := &crashing{hosts: h}
 	c.app = h.startApplication(h.sdk(login).DefaultCollection(), h.sdk(c.ownLogin()).DefaultCollection(), max(256, 2**appVBuckets))
+	return c
+}
+
+// underApplication makes one fault in each round, and waits until the cluster has recovered.
+func underApplication(t *testing.T, rounds int, fault func(c *crashing, round, node int)) {
+	c := startCrashing(t)
 	defer c.app.judge() // also after a conflict
 	for round := range rounds {
-		began, node := time.Now(), h.dice.IntN(len(h.engines))
+		began, node := time.Now(), c.dice.IntN(len(c.engines))
 		fault(c, round, node)
 		c.awaitRecovery()
 		t.Logf("round %d, n%d: %v", round+1, node, time.Since(began).Round(100*time.Millisecond))
 	}
+	c.finish()
+}
+
+// finish stops the application, and reads every order, so that the history shows a write that was lost at the end.
+func (c *crashing) finish() {
 	c.app.stop()
 	c.app.readAll()
 	c.awaitRecovery()
@@ -86,6 +93,11 @@ func (c *crashing) lag(node int) (kill func()) {
 }
 
 func (c *crashing) crash(node int) { c.lag(node)() }
+
+func (c *crashing) crashAndRestart(node int) {
+	c.crash(node)
+	c.engines[node].start()
+}
 
 func (c *crashing) crashAndFailOver(node int) {
 	c.crash(node)

@@ -35,7 +35,9 @@ type hosts struct {
 	// port and system are the engines' ports, local their unencrypted addresses, and management the manager's port for SDKs.
 	port, system, agent, management string
 	local                           []string
-	trusted                         *x509.CertPool
+	// control and monitoring are the ports on which managers and agents serve metrics.
+	control, monitoring string
+	trusted             *x509.CertPool
 	// sdkOptions ends the connection string of SDKs.
 	sdkOptions string
 }
@@ -64,9 +66,10 @@ func initHosts(s *site, nodes, managers int, edits ...string) *hosts {
 	}
 	h.run(args...)
 	require.True(t, h.trusted.AppendCertsFromPEM([]byte(h.read("cluster/n0/ca.pem"))))
-	ports := []string{"11206", h.system, ":11207", ":" + h.port, ":11220", ":" + h.agent, ":18091", ":" + h.management}
-	for _, port := range []string{":8092", ":8093", ":2379", ":2380"} {
-		ports = append(ports, port, ":"+freePort(t))
+	h.control, h.monitoring = freePort(t), freePort(t)
+	ports := []string{
+		"11206", h.system, ":11207", ":" + h.port, ":11220", ":" + h.agent, ":18091", ":" + h.management,
+		":8092", ":" + h.control, ":8093", ":" + h.monitoring, ":2379", ":" + freePort(t), ":2380", ":" + freePort(t),
 	}
 	for i := range nodes {
 		name := fmt.Sprint("n", i)

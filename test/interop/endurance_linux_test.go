@@ -1,0 +1,125 @@
+package interop
+
+import (
+	"crypto/tls"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/needs"
+)
+
+var endure = flag.Duration("endure", 0, "how long TestResourcesLevelOff runs, such as 1h")
+
+const mebibyte = 1 << 20
+
+// margins say by how much the median of a run's last third may exceed that of its middle third: by a share of it, plus a fixed amount. Whatever
+// grows steadily from nothing exceeds it by two thirds. Sizes have wider margins, because they rise and fall with garbage collections and compactions.
+var margins = map[string]struct{ share, fixed float64 }{
+	"heap-MiB": {0.15, 2}, "rss-MiB": {0.15, 4}, "goroutines": {0.05, 5}, "descriptors": {0.05, 3}, "files": {0.1, 2}, "MiB": {0.25, 1},
+}
+
+// Each round has a crash or a failover, a node that leaves and returns, and a backup. The manager and the agents are never restarted, which would
+// hide their leaks.
+func TestResourcesLevelOff(t *testing.T) {
+	needs.That(t, *endure > 0, "-endure")
+	faults := []func(*crashing, int){(*crashing).crashAndRestart, (*crashing).crashAndFailOver, (*crashing).crashInRebalance, (*crashing).failOverAlive}
+	c := startCrashing(t)
+	defer c.app.judge()
+	var usage figures
+	round := 0
+	for began := time.Now(); time.Since(began) < *endure; round++ {
+		node := c.dice.IntN(len(c.engines))
+		faults[round%len(faults)](c, node)
+		c.awaitRecovery()
+		c.complete(c.engines[node].name + "," + c.engines[(node+1)%len(c.engines)].name)
+		c.complete(firstThree)
+		c.run("backup", "create-cluster", "backups", "--config", "cluster/n0/cluster.yaml", "--keep", "2", fmt.Sprint("--full=", round%3 == 0))
+		c.awaitRecovery()
+
+		now := c.usage()
+		usage.add("", now)
+		line := fmt.Sprintf("round %d, %v, %d durable changes:", round+1, time.Since(began).Round(time.Second), c.app.acks.Load())
+		for _, name := range slices.Sorted(maps.Keys(now)) {
+			line += fmt.Sprintf(" %s=%.4g", name, now[name])
+		}
+		t.Log(line)
+	}
+	c.finish()
+
+	needs.That(t, round >= 18, "a longer -endure to judge growth") // the first third must fill the backup folder
+	for _, name := range slices.Sorted(maps.Keys(usage)) {
+		thirds := figures{"middle": usage[name][round/3 : 2*round/3], "last": usage[name][2*round/3:]}
+		middle, last, margin := thirds.median("middle"), thirds.median("last"), margins[filepath.Base(name)]
+		t.Logf("%s: %.4g in the middle third, %.4g in the last", name, middle, last)
+		if !strings.HasPrefix(name, "engine-logs/") { // they grow for days, until they reach their limit
+			assert.LessOrEqual(t, last, middle*(1+margin.share)+margin.fixed, "%s doesn't level off", name)
+		}
+	}
+}
+
+// usage returns what is in use now. The names are an owner, a slash, and a key of [margins]. Agents are added up, and so are engines.
+func (c *crashing) usage() map[string]float64 {
+	usage := map[string]float64{}
+	c.addMetrics(usage, "manager", hostAddress(0)+":"+c.control)
+	c.addFiles(usage, "backups", "backups")
+	for i, engine := range c.engines {
+		c.addMetrics(usage, "agents", hostAddress(i)+":"+c.monitoring)
+		dir := "cluster/" + engine.name
+		c.addFiles(usage, "own", dir, "engine") // the store, the agent's state and the configuration
+		c.addFiles(usage, "engines", dir+"/engine", "log")
+		c.addFiles(usage, "engine-logs", dir+"/engine/log")
+	}
+	return usage
+}
+
+func (c *crashing) addMetrics(usage map[string]float64, owner, addr string) {
+	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+addr+"/metrics", nil)
+	require.NoError(c.t, err)
+	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(c.read("cluster/n0/read.token")))
+	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}
+	response, err := (&http.Client{Transport: transport, Timeout: killPatience}).Do(request)
+	require.NoError(c.t, err)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	require.NoError(c.t, err)
+	metric := func(name string) (value float64) {
+		_, line, _ := strings.Cut(string(text), "\n"+name+" ")
+		_, err := fmt.Sscan(line, &value)
+		require.NoError(c.t, err, "%s at %s: %s", name, addr, response.Status)
+		return value
+	}
+	usage[owner+"/heap-MiB"] += metric("go_memstats_next_gc_bytes") / 2 / mebibyte // about what the last garbage collection has left
+	usage[owner+"/rss-MiB"] += metric("process_resident_memory_bytes") / mebibyte
+	usage[owner+"/goroutines"] += metric("go_goroutines")
+	usage[owner+"/descriptors"] += metric("process_open_fds")
+}
+
+// addFiles counts the files below a folder, except for those in some subfolders.
+func (c *crashing) addFiles(usage map[string]float64, owner, dir string, except ...string) {
+	require.NoError(c.t, filepath.Walk(c.path(dir), func(_ string, info fs.FileInfo, err error) error {
+		switch {
+		case errors.Is(err, fs.ErrNotExist): // a compaction has just replaced it
+		case err != nil:
+			return err
+		case !info.IsDir():
+			usage[owner+"/files"]++
+			usage[owner+"/MiB"] += float64(info.Size()) / mebibyte
+		case slices.Contains(except, info.Name()):
+			return fs.SkipDir
+		}
+		return nil
+	}))
+}
