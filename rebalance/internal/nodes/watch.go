@@ -215,13 +215,18 @@ const quotaInterval = 5 * time.Second
 // node was away, or while no manager was running.
 func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
 	next := make(<-chan time.Time)
-	for logged := false; ; {
-		err := errors.Join(w.noteSettings(ctx), w.setQuota(ctx))
-		if err != nil && !logged && ctx.Err() == nil {
-			logged = true
-			w.log.Info("quota_not_set", "err", err)
+	var kindLogged, quotaLogged bool
+	for {
+		kindErr, quotaErr := w.noteSettings(ctx), w.setQuota(ctx)
+		if kindErr != nil && !kindLogged && ctx.Err() == nil {
+			kindLogged = true
+			w.log.Info("bucket_kind_not_learned", "err", kindErr)
 		}
-		if err != nil {
+		if quotaErr != nil && !quotaLogged && ctx.Err() == nil {
+			quotaLogged = true
+			w.log.Info("quota_not_set", "err", quotaErr)
+		}
+		if kindErr != nil || quotaErr != nil {
 			next = time.After(quotaInterval)
 		}
 		select {
@@ -243,6 +248,7 @@ func (w *nodeWatch) setQuota(ctx context.Context) error {
 	return w.creator.SetQuota(ctx, w.bucket, w.node)
 }
 
+// noteSettings records the settings with which the node runs the bucket, and stores its kind if the store lacks that.
 func (w *nodeWatch) noteSettings(ctx context.Context) error {
 	is, err := RunningOn(ctx, w.send, w.limits.Query, w.node, w.bucket)
 	if err != nil {
