@@ -44,11 +44,6 @@ func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error 
 	}
 }
 
-// mayErase returns an error if a node must not delete the documents of a flushed or deleted bucket.
-func (g *Guard) mayErase(ctx context.Context, bucket, node string) error {
-	return g.Pass(ctx, Erase, bucket, node)
-}
-
 // Problem is like [Guard.Pass], but uses only cached facts and sends no requests.
 func (g *Guard) Problem(p Purpose, bucket, node string) error {
 	_, err := gate(p, g.known(p, bucket, node))

@@ -106,7 +106,7 @@ func New(o Options, send enginecmd.Send) *Nodes {
 	}
 	n.Eraser = erase.New(erase.Options{
 		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote, Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
-		Allowed: n.Guard.mayErase,
+		Allowed: func(ctx context.Context, bucket, node string) error { return n.Guard.Pass(ctx, Erase, bucket, node) },
 	})
 	n.Age = &StoreAge{
 		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator, eraser: n.Eraser, send: send, limits: o.Limits, log: o.Log,

@@ -29,8 +29,8 @@ type workerHost interface {
 	Buckets(node string) []string
 }
 
-// Router routes calls to the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch between
-// the two once its workers have been stopped.
+// Router routes calls to the bucket workers of all nodes. A node's workers run in its agent if it has one, and otherwise in this process. A node can switch
+// between the two once its workers have been stopped.
 type Router struct {
 	Local   *bucketworker.Pool
 	Remote  *remote.Agents

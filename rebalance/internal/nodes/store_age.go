@@ -77,7 +77,7 @@ func (a *StoreAge) CopiesOn(ctx context.Context, node, bucket string) (map[uint1
 	return enginecmd.Ask(ctx, a.send, a.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
 }
 
-// fact returns why a bucket must be left alone, as far as is known. Before a node gets our map, it must have reported its own.
+// fact returns why a bucket must not be changed, as far as is known. Before a node gets our map, it must have reported its own.
 func (a *StoreAge) fact(bucket, node string, getsMap bool) fact {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -97,10 +97,10 @@ func (a *StoreAge) ask(ctx context.Context, bucket string) error {
 // before that, it would count as the newest.
 var ErrNotCompared = errors.New("the bucket's nodes have no map, and the manager has not yet checked its stored map against the nodes' active vbuckets")
 
-// ErrNobodyAnswered holds a bucket until one of its nodes has said which map it has.
+// ErrNobodyAnswered holds a bucket until one of its nodes has reported which map it has.
 var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
 
-// Check asks the nodes that have not answered yet which map they have, and returns why the bucket must be left alone.
+// Check asks the nodes that have not answered yet which map they have, and returns why the bucket must not be changed.
 func (a *StoreAge) Check(ctx context.Context, bucket string) error {
 	age, before := a.snapshot(bucket)
 	var ask []string
@@ -185,7 +185,7 @@ func (a *StoreAge) Trust(bucket string, nodes ...string) {
 	a.known[bucket] = age
 }
 
-// problem returns why the bucket must be left alone, as far as is known.
+// problem returns why the bucket must not be changed, as far as is known.
 func (age *bucketAge) problem() error {
 	switch {
 	case age == nil:
