@@ -15,22 +15,22 @@ import (
 )
 
 // erase flushes or deletes the bucket.
-func (i *interrupted) erase(ctx context.Context, deletes bool, options ...EraseOption) (BucketChange, error) {
-	i.world.mu.Lock()
-	i.world.flushed = true
-	i.world.mu.Unlock()
+func (fc *fakeCluster) erase(ctx context.Context, deletes bool, options ...EraseOption) (BucketChange, error) {
+	fc.world.mu.Lock()
+	fc.world.flushed = true
+	fc.world.mu.Unlock()
 	if deletes {
-		return i.cluster.DeleteBucket(ctx, "orders", options...)
+		return fc.cluster.DeleteBucket(ctx, "orders", options...)
 	}
-	return i.cluster.FlushBucket(ctx, "orders", options...)
+	return fc.cluster.FlushBucket(ctx, "orders", options...)
 }
 
 // documents counts the documents of all copies on these nodes, including those that are only on disk.
-func (i *interrupted) documents(nodes ...string) (documents uint64) {
-	i.world.mu.Lock()
-	defer i.world.mu.Unlock()
+func (fc *fakeCluster) documents(nodes ...string) (documents uint64) {
+	fc.world.mu.Lock()
+	defer fc.world.mu.Unlock()
 	for _, node := range nodes {
-		for _, c := range i.world.nodes[node].copies {
+		for _, c := range fc.world.nodes[node].copies {
 			documents += c.high
 		}
 	}
@@ -40,31 +40,31 @@ func (i *interrupted) documents(nodes ...string) (documents uint64) {
 var allFakes = []string{"n0", "n1", "n2", "n3"}
 
 // requireErased checks that nothing is left, and that the bucket, or a new one of its name, serves clients.
-func (i *interrupted) requireErased(deleted bool) {
-	i.t.Helper()
-	require.Zero(i.t, i.documents(allFakes...))
-	require.Empty(i.t, i.cluster.nodes.Eraser.Left())
+func (fc *fakeCluster) requireErased(deleted bool) {
+	fc.t.Helper()
+	require.Zero(fc.t, fc.documents(allFakes...))
+	require.Empty(fc.t, fc.cluster.nodes.Eraser.Left())
 	if deleted {
-		_, err := i.cluster.buckets.Get(i.t.Context(), "orders")
-		require.ErrorIs(i.t, err, store.ErrNotFound)
-		for node, is := range i.world.nodes {
-			require.False(i.t, is.exists, node)
+		_, err := fc.cluster.buckets.Get(fc.t.Context(), "orders")
+		require.ErrorIs(fc.t, err, store.ErrNotFound)
+		for node, is := range fc.world.nodes {
+			require.False(fc.t, is.exists, node)
 		}
-		require.NoError(i.t, i.cluster.CreateBucket(i.t.Context(), BucketConfig{Name: "orders", VBuckets: len(i.before), Replicas: 1}))
+		require.NoError(fc.t, fc.cluster.CreateBucket(fc.t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
 	}
-	require.NoError(i.t, i.janitor().Problem())
-	require.Zero(i.t, i.janitor().Fixes(), "once is enough")
-	i.requireStreams()
-	i.world.write(7)
-	for vb, high := range i.world.data() {
-		require.EqualValues(i.t, 7, high, "vb %d", vb)
+	require.NoError(fc.t, fc.janitor().Problem())
+	require.Zero(fc.t, fc.janitor().Fixes(), "once is enough")
+	fc.requireStreams()
+	fc.world.write(7)
+	for vb, high := range fc.world.data() {
+		require.EqualValues(fc.t, 7, high, "vb %d", vb)
 	}
-	require.Len(i.t, i.world.data(), len(i.before))
-	require.Equal(i.t, uint64(7*2*len(i.before)), i.documents(allFakes...), "replicas have them too")
-	for _, node := range i.chains().Nodes() {
-		require.True(i.t, i.world.nodes[node].admits, node)
+	require.Len(fc.t, fc.world.data(), len(fc.before))
+	require.Equal(fc.t, uint64(7*2*len(fc.before)), fc.documents(allFakes...), "replicas have them too")
+	for _, node := range fc.chains().Nodes() {
+		require.True(fc.t, fc.world.nodes[node].admits, node)
 	}
-	require.Empty(i.t, i.world.violations)
+	require.Empty(fc.t, fc.world.violations)
 }
 
 // eachErasure runs a test for a flush and for a deletion.
@@ -81,15 +81,15 @@ func eachErasure(t *testing.T, test func(t *testing.T, deletes bool)) {
 
 func TestErasingDocumentsNeedsConsentAndLeavesNothing(t *testing.T) {
 	eachErasure(t, func(t *testing.T, deletes bool) {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			_, err := i.erase(t.Context(), deletes)
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			_, err := fc.erase(t.Context(), deletes)
 			assert.Equal(t, &DocumentsLostError{Bucket: "orders", Deleted: deletes, Documents: 800}, err)
-			assert.Equal(t, i.before, i.world.data())
+			assert.Equal(t, fc.before, fc.world.data())
 
-			change, err := i.erase(t.Context(), deletes, DiscardDocuments())
+			change, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 			require.NoError(t, err)
 			assert.Equal(t, BucketChange{Documents: 800}, change)
-			i.requireErased(deletes)
+			fc.requireErased(deletes)
 		})
 	})
 }
@@ -100,51 +100,51 @@ func TestANodeThatWasAwayErasesWhenItReturns(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		for _, restarted := range []bool{false, true} {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				i.world.setDown("n1", true)
-				change, err := i.erase(t.Context(), deletes, DiscardDocuments())
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				fc.world.setDown("n1", true)
+				change, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 				require.NoError(t, err)
 				assert.Equal(t, []string{"n1"}, change.Waiting)
-				status, err := i.cluster.Status(t.Context())
+				status, err := fc.cluster.Status(t.Context())
 				require.NoError(t, err)
 				assert.Equal(t, []Erasing{{Bucket: "orders", Deleted: deletes, Nodes: []string{"n1"}, Serving: change.Serving}}, status.Erasing)
-				assert.Zero(t, i.documents("n0", "n2", "n3"))
-				assert.Positive(t, i.documents("n1"))
+				assert.Zero(t, fc.documents("n0", "n2", "n3"))
+				assert.Positive(t, fc.documents("n1"))
 
-				require.NoError(t, i.reopen(), "and the next manager knows")
+				require.NoError(t, fc.reopen(), "and the next manager knows")
 				if restarted {
-					i.world.restart("n1")
+					fc.world.restart("n1")
 				}
-				i.world.setDown("n1", false)
+				fc.world.setDown("n1", false)
 				<-time.After(time.Minute)
-				i.janitor()
+				fc.janitor()
 				<-time.After(time.Second)
-				i.requireErased(deletes)
+				fc.requireErased(deletes)
 			})
 		}
 	})
 }
 
 func TestARemovedNodeErasesWhenItIsAddedAgain(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.failOver(failoverOf("n1")).Err)
-		_, err := i.erase(t.Context(), false, DiscardDocuments())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		require.NoError(t, fc.failOver(failoverOf("n1")).Err)
+		_, err := fc.erase(t.Context(), false, DiscardDocuments())
 		require.NoError(t, err)
-		require.NoError(t, i.cluster.RemoveNode(t.Context(), "n1"))
-		status, err := i.cluster.Status(t.Context())
+		require.NoError(t, fc.cluster.RemoveNode(t.Context(), "n1"))
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Empty(t, status.Erasing)
-		i.world.restart("n1")
-		i.world.mu.Lock()
-		i.world.down["n1"], i.world.failedOver["n1"] = false, false
-		i.world.mu.Unlock()
-		require.NoError(t, i.cluster.AddNode(t.Context(), fakeNodeNamed(1)))
-		run, err := i.cluster.Rebalance(t.Context(), Request{})
+		fc.world.restart("n1")
+		fc.world.mu.Lock()
+		fc.world.down["n1"], fc.world.failedOver["n1"] = false, false
+		fc.world.mu.Unlock()
+		require.NoError(t, fc.cluster.AddNode(t.Context(), fakeNodeNamed(1)))
+		run, err := fc.cluster.Rebalance(t.Context(), Request{})
 		require.NoError(t, err)
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		i.requireErased(false)
+		fc.requireErased(false)
 	})
 }
 
@@ -152,45 +152,45 @@ func TestARemovedNodeErasesWhenItIsAddedAgain(t *testing.T) {
 func TestANodeThatWasFailedOverErasesWhenItIsAddedBack(t *testing.T) {
 	long.Only(t)
 	eachErasure(t, func(t *testing.T, deletes bool) {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			require.NoError(t, i.failOver(failoverOf("n1")).Err)
-			_, err := i.erase(t.Context(), deletes, DiscardDocuments())
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			require.NoError(t, fc.failOver(failoverOf("n1")).Err)
+			_, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 			require.NoError(t, err)
 			if deletes {
-				require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: len(i.before), Replicas: 1}))
+				require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
 			}
-			assert.Positive(t, i.documents("n1"))
-			i.world.restart("n1")
-			i.world.mu.Lock()
-			i.world.down["n1"], i.world.failedOver["n1"] = false, false
-			i.world.mu.Unlock()
-			require.NoError(t, i.cluster.AddBack(t.Context(), "n1"))
-			run, err := i.cluster.Rebalance(t.Context(), Request{})
+			assert.Positive(t, fc.documents("n1"))
+			fc.world.restart("n1")
+			fc.world.mu.Lock()
+			fc.world.down["n1"], fc.world.failedOver["n1"] = false, false
+			fc.world.mu.Unlock()
+			require.NoError(t, fc.cluster.AddBack(t.Context(), "n1"))
+			run, err := fc.cluster.Rebalance(t.Context(), Request{})
 			require.NoError(t, err)
 			report, err := run.Wait(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, report.Err)
-			i.requireErased(false)
+			fc.requireErased(false)
 		})
 	})
 }
 
 // everyPointOfAnErasure calls interrupt for operations of a flush and of a deletion, all or a sample.
-func everyPointOfAnErasure(t *testing.T, interrupt func(t *testing.T, i *interrupted, deletes bool, at int)) {
+func everyPointOfAnErasure(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, deletes bool, at int)) {
 	t.Helper()
 	eachErasure(t, func(t *testing.T, deletes bool) {
 		var operations []fakeOp
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			done := i.journal()
-			_, err := i.erase(t.Context(), deletes, DiscardDocuments())
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			done := fc.journal()
+			_, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 			require.NoError(t, err)
 			operations = done()
 		})
 		require.Greater(t, len(operations), 20)
 		for _, at := range pointsOf(t, operations) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 				defer logPoint(t, at)
-				interrupt(t, i, deletes, at)
+				interrupt(t, fc, deletes, at)
 			})
 			if t.Failed() {
 				return
@@ -200,48 +200,48 @@ func everyPointOfAnErasure(t *testing.T, interrupt func(t *testing.T, i *interru
 }
 
 // requireAllOrNothing checks that a bucket is as it was, or that nothing is left of it.
-func (i *interrupted) requireAllOrNothing(deletes bool) {
-	i.t.Helper()
-	if i.documents(allFakes...) == uint64(2*100*len(i.before)) {
-		require.Empty(i.t, i.cluster.nodes.Eraser.Left())
-		require.NoError(i.t, i.janitor().Problem())
-		require.Equal(i.t, i.before, i.world.data())
-		_, err := i.erase(i.t.Context(), deletes, DiscardDocuments())
-		require.NoError(i.t, err)
+func (fc *fakeCluster) requireAllOrNothing(deletes bool) {
+	fc.t.Helper()
+	if fc.documents(allFakes...) == uint64(2*100*len(fc.before)) {
+		require.Empty(fc.t, fc.cluster.nodes.Eraser.Left())
+		require.NoError(fc.t, fc.janitor().Problem())
+		require.Equal(fc.t, fc.before, fc.world.data())
+		_, err := fc.erase(fc.t.Context(), deletes, DiscardDocuments())
+		require.NoError(fc.t, err)
 	}
-	i.requireErased(deletes)
+	fc.requireErased(deletes)
 }
 
 // The next manager completes the erasure.
 func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 	long.Only(t)
-	everyPointOfAnErasure(t, func(t *testing.T, i *interrupted, deletes bool, at int) {
-		reached := i.hangAt(at)
+	everyPointOfAnErasure(t, func(t *testing.T, fc *fakeCluster, deletes bool, at int) {
+		reached := fc.hangAt(at)
 		told := make(chan struct{})
 		go func() {
-			_, _ = i.erase(context.Background(), deletes, DiscardDocuments())
+			_, _ = fc.erase(context.Background(), deletes, DiscardDocuments())
 			close(told)
 		}()
 		select {
 		case <-reached:
 		case <-told:
 		}
-		i.close()
+		fc.close()
 		<-told
-		i.world.setGate(nil)
-		require.NoError(t, i.reopen())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.reopen())
 		synctest.Wait()
-		i.janitor()
+		fc.janitor()
 		<-time.After(time.Second)
-		i.requireAllOrNothing(deletes)
+		fc.requireAllOrNothing(deletes)
 	})
 }
 
 // An operation fails, or is never answered.
 func TestAnErasureThatFailsAtAnyPoint(t *testing.T) {
 	long.Only(t)
-	everyPointOfAnErasure(t, func(t *testing.T, i *interrupted, deletes bool, at int) {
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	everyPointOfAnErasure(t, func(t *testing.T, fc *fakeCluster, deletes bool, at int) {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			switch {
 			case op.Number != at:
 				return nil
@@ -252,32 +252,32 @@ func TestAnErasureThatFailsAtAnyPoint(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		began := time.Now()
-		_, err := i.erase(t.Context(), deletes, DiscardDocuments())
+		_, err := fc.erase(t.Context(), deletes, DiscardDocuments())
 		require.NoError(t, err)
 		assert.Less(t, time.Since(began), 15*time.Minute)
-		i.world.setGate(nil)
-		i.janitor()
+		fc.world.setGate(nil)
+		fc.janitor()
 		<-time.After(time.Second)
-		i.requireErased(deletes)
+		fc.requireErased(deletes)
 	})
 }
 
 // An old copy of the store must not delete what has been written since.
 func TestARestoredStoreErasesNothing(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setDown("n1", true)
-		_, err := i.erase(t.Context(), false, DiscardDocuments())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setDown("n1", true)
+		_, err := fc.erase(t.Context(), false, DiscardDocuments())
 		require.NoError(t, err)
-		i.close()
+		fc.close()
 		restored := store.NewMemory()
-		require.NoError(t, restore(t.Context(), i.store, restored))
+		require.NoError(t, restore(t.Context(), fc.store, restored))
 		buckets, err := store.NewBuckets(t.Context(), restored)
 		require.NoError(t, err)
 		left, err := buckets.Erasures(t.Context())
 		require.NoError(t, err)
 		assert.Empty(t, left)
-		i.world.setDown("n1", false)
-		i.open(3)
+		fc.world.setDown("n1", false)
+		fc.open(3)
 	})
 }
 

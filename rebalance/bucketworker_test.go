@@ -21,23 +21,23 @@ import (
 )
 
 // askWorker sends a command to the bucket worker of n1.
-func (i *interrupted) askWorker(r workercmd.Command) (any, error) {
-	return i.cluster.nodes.Workers.Ask(i.t.Context(), time.Hour, "orders", "n1", r)
+func (fc *fakeCluster) askWorker(r workercmd.Command) (any, error) {
+	return fc.cluster.nodes.Workers.Ask(fc.t.Context(), time.Hour, "orders", "n1", r)
 }
 
 // prepareEpoch makes the bucket worker of n1 serve a new epoch.
-func (i *interrupted) prepareEpoch() workercmd.Token {
-	epoch, err := i.cluster.buckets.NextEpoch(i.t.Context())
-	require.NoError(i.t, err)
-	_, err = i.askWorker(workercmd.Prepare{Epoch: epoch})
-	require.NoError(i.t, err)
+func (fc *fakeCluster) prepareEpoch() workercmd.Token {
+	epoch, err := fc.cluster.buckets.NextEpoch(fc.t.Context())
+	require.NoError(fc.t, err)
+	_, err = fc.askWorker(workercmd.Prepare{Epoch: epoch})
+	require.NoError(fc.t, err)
 	return workercmd.Token{Epoch: epoch, Owner: "test"}
 }
 
 // hang blocks operations of one kind on n1 until they are cancelled. The channel is closed when one arrives.
-func (i *interrupted) hang(what string) (reached <-chan struct{}) {
+func (fc *fakeCluster) hang(what string) (reached <-chan struct{}) {
 	here := make(chan struct{})
-	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.Node != "n1" || op.What != what {
 			return nil
 		}
@@ -49,34 +49,34 @@ func (i *interrupted) hang(what string) (reached <-chan struct{}) {
 }
 
 func TestARestartedWorkerOnlyServesReadsUntilTheNextEpoch(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
-		i.cluster.router.Worker("orders", "n1").Kill()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
+		fc.cluster.router.Worker("orders", "n1").Kill()
 		synctest.Wait()
-		_, err := i.askWorker(workercmd.DeleteCopy{Token: current, VB: 0})
+		_, err := fc.askWorker(workercmd.DeleteCopy{Token: current, VB: 0})
 		var stale *dcp.StaleEpoch
 		require.ErrorAs(t, err, &stale)
 		assert.Zero(t, stale.Current)
-		value, err := i.askWorker(workercmd.Query{})
+		value, err := fc.askWorker(workercmd.Query{})
 		require.NoError(t, err)
 		assert.NotEmpty(t, value.(workercmd.Copies).Copies)
-		next := i.prepareEpoch()
-		_, err = i.askWorker(workercmd.Release{Token: next})
+		next := fc.prepareEpoch()
+		_, err = fc.askWorker(workercmd.Release{Token: next})
 		require.NoError(t, err)
 	})
 }
 
 // Meanwhile the worker answers reads, and commands for other vbuckets.
 func TestAHangingCommandOnlyBlocksItsOwnVBucket(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
-		reached := i.hang("state dead")
-		go func() { _, _ = i.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
+		reached := fc.hang("state dead")
+		go func() { _, _ = fc.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead}) }()
 		<-reached
 		began := time.Now()
-		_, err := i.askWorker(workercmd.Query{})
+		_, err := fc.askWorker(workercmd.Query{})
 		require.NoError(t, err)
-		_, err = i.askWorker(workercmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
+		_, err = fc.askWorker(workercmd.SetState{Token: current, VB: 101, State: mcbp.VBucketReplica})
 		require.NoError(t, err)
 		assert.Zero(t, time.Since(began))
 	})
@@ -84,53 +84,53 @@ func TestAHangingCommandOnlyBlocksItsOwnVBucket(t *testing.T) {
 
 // A new epoch waits for requests that the node already has. After the grace period the connection is closed, and their callers get an error.
 func TestANewEpochWaitsForTheNodeAndThenClosesItsConnection(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
-		reached := i.hang("state dead")
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
+		reached := fc.hang("state dead")
 		ordered := make(chan error, 1)
 		go func() {
-			_, err := i.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+			_, err := fc.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 			ordered <- err
 		}()
 		<-reached
 		began := time.Now()
-		i.prepareEpoch()
-		assert.Equal(t, i.cluster.limits.Grace, time.Since(began))
+		fc.prepareEpoch()
+		assert.Equal(t, fc.cluster.limits.Grace, time.Since(began))
 		require.ErrorIs(t, <-ordered, kv.ErrClosed)
 	})
 }
 
 // Once a new epoch has begun, the command starts no more vbuckets.
 func TestABulkCommandEndsWithItsEpoch(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
 		reached, release := make(chan struct{}), make(chan struct{})
 		begun := 0
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What != "state dead" {
 				return nil
 			}
-			i.world.mu.Lock()
+			fc.world.mu.Lock()
 			begun++
 			if begun == enginecmd.ParallelVBuckets {
 				close(reached)
 			}
-			i.world.mu.Unlock()
+			fc.world.mu.Unlock()
 			<-release
 			return nil
 		})
-		bulk := workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams}
+		bulk := workercmd.ApplyStates{Token: current, Retain: fc.world.replications["n1"].streams}
 		for vb := range uint16(10 * enginecmd.ParallelVBuckets) {
 			bulk.States = append(bulk.States, workercmd.CopyState{VB: 100 + vb, State: mcbp.VBucketDead})
 		}
 		ordered := make(chan error, 1)
 		go func() {
-			_, err := i.askWorker(bulk)
+			_, err := fc.askWorker(bulk)
 			ordered <- err
 		}()
 		<-reached
 		next := make(chan workercmd.Token, 1)
-		go func() { next <- i.prepareEpoch() }()
+		go func() { next <- fc.prepareEpoch() }()
 		synctest.Wait()
 		close(release)
 		<-next
@@ -140,15 +140,15 @@ func TestABulkCommandEndsWithItsEpoch(t *testing.T) {
 }
 
 func TestABulkCommandReportsEveryVBucketThatFailed(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.VB%2 == 1 {
 				return mcbp.StatusBusy
 			}
 			return nil
 		})
-		_, err := i.askWorker(workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{
+		_, err := fc.askWorker(workercmd.ApplyStates{Token: current, Retain: fc.world.replications["n1"].streams, States: []workercmd.CopyState{
 			{VB: 100, State: mcbp.VBucketDead}, {VB: 101, State: mcbp.VBucketDead}, {VB: 103, State: mcbp.VBucketDead},
 		}})
 		var apply *dcp.ApplyError
@@ -158,13 +158,13 @@ func TestABulkCommandReportsEveryVBucketThatFailed(t *testing.T) {
 }
 
 func TestAWorkerRefusesUnknownCommands(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
-		_, err := i.askWorker(strangeOrder{workercmd.Release{Token: current}})
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
+		_, err := fc.askWorker(strangeOrder{workercmd.Release{Token: current}})
 		require.ErrorContains(t, err, "does not know")
-		_, err = i.askWorker(strangeRead{})
+		_, err = fc.askWorker(strangeRead{})
 		require.ErrorContains(t, err, "does not know")
-		_, err = i.cluster.router.Worker("orders", "n1").Call(t.Context(), "words")
+		_, err = fc.cluster.router.Worker("orders", "n1").Call(t.Context(), "words")
 		require.Error(t, err)
 	})
 }
@@ -177,13 +177,13 @@ type (
 // So the caller gets the worker's error about the silent node, however short the caller's timeout is.
 func TestAWorkerTimesOutBeforeItsCaller(t *testing.T) {
 	silent := errors.New("the node is silent")
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		current := i.prepareEpoch()
-		i.world.setGate(func(ctx context.Context, _ fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		current := fc.prepareEpoch()
+		fc.world.setGate(func(ctx context.Context, _ fakeOp) error {
 			<-ctx.Done()
 			return silent
 		})
-		env := i.cluster
+		env := fc.cluster
 		for _, r := range []workercmd.Command{
 			workercmd.Query{},
 			workercmd.ReadSeqno{VB: 1},
@@ -192,7 +192,7 @@ func TestAWorkerTimesOutBeforeItsCaller(t *testing.T) {
 			workercmd.ReadDigest{VB: 1},
 			workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead},
 			workercmd.DeleteCopy{Token: current, VB: 101},
-			workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, States: []workercmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
+			workercmd.ApplyStates{Token: current, Retain: fc.world.replications["n1"].streams, States: []workercmd.CopyState{{VB: 100, State: mcbp.VBucketDead}}},
 			workercmd.EnableTraffic{Token: current},
 		} {
 			for _, limit := range []time.Duration{1, env.limits.Query} {
@@ -200,30 +200,30 @@ func TestAWorkerTimesOutBeforeItsCaller(t *testing.T) {
 				require.ErrorIs(t, err, silent, "%T", r)
 			}
 		}
-		i.world.setGate(nil)
+		fc.world.setGate(nil)
 	})
 }
 
 // For example, a crash keeps its flight recorder.
 func TestAWorkerPassesErrorsOnUnchanged(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{To: "crashed"}}}
-		current := i.prepareEpoch()
-		i.world.setGate(func(context.Context, fakeOp) error { return crash })
-		_, err := i.askWorker(workercmd.Query{})
+		current := fc.prepareEpoch()
+		fc.world.setGate(func(context.Context, fakeOp) error { return crash })
+		_, err := fc.askWorker(workercmd.Query{})
 		assert.Same(t, crash, err)
-		_, err = i.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
+		_, err = fc.askWorker(workercmd.SetState{Token: current, VB: 100, State: mcbp.VBucketDead})
 		assert.Same(t, crash, err)
-		i.world.setGate(nil)
+		fc.world.setGate(nil)
 	})
 }
 
 // A command is for one epoch, one node and one copy, and no command deletes an active copy. Nodes whose addresses are swapped lose nothing.
 func TestHistory_23_StaleOrMisdirectedCommandsDeleteNothing(t *testing.T) {
 	t.Run("orders of the epoch before", func(t *testing.T) {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			older := i.prepareEpoch()
-			i.prepareEpoch()
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			older := fc.prepareEpoch()
+			fc.prepareEpoch()
 			for _, o := range []workercmd.Change{
 				workercmd.DeleteCopy{Token: older, VB: 0},
 				workercmd.SetState{Token: older, VB: 0, State: isDead},
@@ -232,51 +232,51 @@ func TestHistory_23_StaleOrMisdirectedCommandsDeleteNothing(t *testing.T) {
 				workercmd.ApplyStates{Token: older, Delete: []uint16{0}},
 				workercmd.OpenStreams{Token: older},
 			} {
-				_, err := i.askWorker(o)
+				_, err := fc.askWorker(o)
 				var stale *dcp.StaleEpoch
 				require.ErrorAs(t, err, &stale, o)
 			}
-			assert.Equal(t, i.before, i.world.data())
+			assert.Equal(t, fc.before, fc.world.data())
 		})
 	})
 	t.Run("the deletion of an active copy", func(t *testing.T) {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			current := i.prepareEpoch()
-			for vb, chain := range i.chains() {
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			current := fc.prepareEpoch()
+			for vb, chain := range fc.chains() {
 				if chain.Active() != "n1" {
 					continue
 				}
 				for _, o := range []workercmd.Change{
 					workercmd.DeleteCopy{Token: current, VB: uint16(vb)},
-					workercmd.ApplyStates{Token: current, Retain: i.world.replications["n1"].streams, Delete: []uint16{uint16(vb)}},
+					workercmd.ApplyStates{Token: current, Retain: fc.world.replications["n1"].streams, Delete: []uint16{uint16(vb)}},
 				} {
-					_, err := i.askWorker(o)
+					_, err := fc.askWorker(o)
 					var refused *ActiveCopy
 					require.ErrorAs(t, err, &refused)
 					assert.Equal(t, uint16(vb), refused.VB)
 				}
 			}
-			assert.Equal(t, i.before, i.world.data())
+			assert.Equal(t, fc.before, fc.world.data())
 		})
 	})
 	t.Run("two nodes under each other's address", func(t *testing.T) {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			i.close()
-			n0, n1 := i.world.nodes["n0"], i.world.nodes["n1"]
-			i.world.mu.Lock()
-			i.world.nodes["n0"], i.world.nodes["n1"] = n1, n0
-			i.world.mu.Unlock()
-			i.open(4)
-			require.ErrorContains(t, i.janitor().Problem(), "the addresses of n0 and n1 are wrong")
-			assert.Equal(t, i.before, i.world.data(), "nothing is done before they are right")
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			fc.close()
+			n0, n1 := fc.world.nodes["n0"], fc.world.nodes["n1"]
+			fc.world.mu.Lock()
+			fc.world.nodes["n0"], fc.world.nodes["n1"] = n1, n0
+			fc.world.mu.Unlock()
+			fc.open(4)
+			require.ErrorContains(t, fc.janitor().Problem(), "the addresses of n0 and n1 are wrong")
+			assert.Equal(t, fc.before, fc.world.data(), "nothing is done before they are right")
 		})
 	})
 }
 
 func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
 	long.Only(t)
-	inFakes(t, 3, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {
-		w, c := i.world, i.cluster
+	inFakes(t, 3, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
+		w, c := fc.world, fc.cluster
 		var waiting, begun int
 		w.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "persistence" {
@@ -312,27 +312,27 @@ func TestANewEpochEndsOldWaitsForPersistence(t *testing.T) {
 // A missing copy counts as empty. If a node is silent or refuses, its vbuckets are left out instead of being judged by the other nodes.
 func TestFurthestBehindReturnsTheLowestSeqnosIfAllNodesAnswer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 4)
-		defer i.close()
-		m, err := i.cluster.Map(t.Context(), "orders")
+		fc := newFakeCluster(t, 4)
+		defer fc.close()
+		m, err := fc.cluster.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		active, replica := m[1].Active(), m[1].Replicas()[0]
-		i.world.mu.Lock()
-		i.world.nodes[active].copies[1].high = 130
-		i.world.nodes[replica].copies[1].high = 110
-		i.world.mu.Unlock()
+		fc.world.mu.Lock()
+		fc.world.nodes[active].copies[1].high = 130
+		fc.world.nodes[replica].copies[1].high = 110
+		fc.world.mu.Unlock()
 		ask := func(nodes ...string) map[uint16]workercmd.Seqnos {
 			wanted := map[string][]uint16{}
 			for _, node := range nodes {
 				wanted[node] = []uint16{1}
 			}
-			return i.cluster.nodes.Workers.FurthestBehind(t.Context(), "orders", wanted)
+			return fc.cluster.nodes.Workers.FurthestBehind(t.Context(), "orders", wanted)
 		}
 		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {High: 130, Persisted: 130}}, ask(active))
 		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {High: 110, Persisted: 110}}, ask(active, replica))
 		third := lists.Exclude([]string{"n0", "n1", "n2"}, active, replica)[0]
 		assert.Equal(t, map[uint16]workercmd.Seqnos{1: {}}, ask(active, third))
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node != replica {
 				return nil
 			}
@@ -340,7 +340,7 @@ func TestFurthestBehindReturnsTheLowestSeqnosIfAllNodesAnswer(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		assert.Empty(t, ask(active, replica), "a silent node")
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Node != replica {
 				return nil
 			}

@@ -16,103 +16,103 @@ import (
 )
 
 func TestABucketIsCreatedOnce(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		err := i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders"})
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		err := fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders"})
 		require.ErrorIs(t, err, store.ErrConflict)
-		assert.Equal(t, i.before, i.world.data())
+		assert.Equal(t, fc.before, fc.world.data())
 	})
 }
 
 // A bucket whose creation failed on a node can be created again.
 func TestABucketWhoseCreationFailedCanBeCreated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(3), store: store.NewMemory()}
-		i.open(3)
-		defer i.close()
+		fc := &fakeCluster{t: t, world: newFakeWorld(3), store: store.NewMemory()}
+		fc.open(3)
+		defer fc.close()
 		for _, what := range []string{"create bucket", "warm-up"} {
-			i.world.setGate(func(_ context.Context, op fakeOp) error {
+			fc.world.setGate(func(_ context.Context, op fakeOp) error {
 				if op.What == what && op.Node == "n1" {
 					return errInjected
 				}
 				return nil
 			})
-			err := i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1})
+			err := fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1})
 			require.ErrorIs(t, err, errInjected)
 			var node *NodeError
 			require.ErrorAs(t, err, &node)
 			assert.Equal(t, "n1", node.Node)
 		}
-		i.world.setGate(nil)
-		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}))
-		assert.Len(t, i.world.data(), 4)
+		fc.world.setGate(nil)
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}))
+		assert.Len(t, fc.world.data(), 4)
 	})
 }
 
 // Otherwise the bucket's first map would list the failed-over node.
 func TestCreatingABucketFailsIfANodeIsFailedOverMeanwhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(3), store: store.NewMemory()}
-		i.open(3)
-		defer i.close()
+		fc := &fakeCluster{t: t, world: newFakeWorld(3), store: store.NewMemory()}
+		fc.open(3)
+		defer fc.close()
 		orders := BucketConfig{Name: "orders", VBuckets: 4, Replicas: 1}
-		creating, release := i.holdAt("create bucket")
+		creating, release := fc.holdAt("create bucket")
 		created := make(chan error, 1)
-		go func() { created <- i.cluster.CreateBucket(t.Context(), orders) }()
+		go func() { created <- fc.cluster.CreateBucket(t.Context(), orders) }()
 		<-creating
-		report, err := i.cluster.Failover(t.Context(), failoverOf("n0")) // it lives, so that it is no reason for the creation to fail
+		report, err := fc.cluster.Failover(t.Context(), failoverOf("n0")) // it lives, so that it is no reason for the creation to fail
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		release()
 		var gone *NotActiveError
 		require.ErrorAs(t, <-created, &gone)
 		assert.Equal(t, "n0", gone.Node)
-		_, err = i.cluster.Map(t.Context(), "orders")
+		_, err = fc.cluster.Map(t.Context(), "orders")
 		require.ErrorIs(t, err, store.ErrNotFound)
-		assert.False(t, i.world.nodes["n1"].exists, "a creation that failed takes back what it did")
+		assert.False(t, fc.world.nodes["n1"].exists, "a creation that failed takes back what it did")
 
-		require.NoError(t, i.cluster.CreateBucket(t.Context(), orders), "it is created on the others")
-		assert.ElementsMatch(t, []string{"n1", "n2"}, i.chains().Nodes())
-		assert.Empty(t, i.world.violations)
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), orders), "it is created on the others")
+		assert.ElementsMatch(t, []string{"n1", "n2"}, fc.chains().Nodes())
+		assert.Empty(t, fc.world.violations)
 	})
 }
 
 // The nodes would keep a bucket that is refused only when it is stored.
 func TestNamesAreCheckedBeforeAnythingIsDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
-		i.open(2)
-		defer i.close()
+		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
+		fc.open(2)
+		defer fc.close()
 		for _, name := range []string{"a/b", "web sessions", "caf\u00e9", "\x1b[2J", ".", "..", strings.Repeat("b", 101)} {
-			err := i.cluster.CreateBucket(t.Context(), BucketConfig{Name: name})
+			err := fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: name})
 			require.ErrorIs(t, err, ErrInvalidSetting)
 			require.ErrorContains(t, err, fmt.Sprintf("bucket %q: the name", name))
-			assert.False(t, i.world.nodes["n0"].exists, "no node is asked")
+			assert.False(t, fc.world.nodes["n0"].exists, "no node is asked")
 		}
-		require.ErrorContains(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: strings.Repeat("\u00e4", 51)}), "may only contain", "it is not too long")
-		require.EqualError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{}), "the bucket needs a name")
-		require.EqualError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "a", Replicas: 4}), `bucket "a": 4 replicas, must be 0 to 3`)
+		require.ErrorContains(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: strings.Repeat("\u00e4", 51)}), "may only contain", "it is not too long")
+		require.EqualError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{}), "the bucket needs a name")
+		require.EqualError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "a", Replicas: 4}), `bucket "a": 4 replicas, must be 0 to 3`)
 		for name, why := range map[string]string{"n 1": "blanks", "n\u00a01": "blanks", "n\x1b[2J": "printable", "n\xff": "printable", "n\u202e1": "printable"} {
-			require.ErrorContains(t, i.cluster.AddNode(t.Context(), Node{Name: name, Addr: "n9:1"}), why)
+			require.ErrorContains(t, fc.cluster.AddNode(t.Context(), Node{Name: name, Addr: "n9:1"}), why)
 		}
-		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "A-b_c.9%", VBuckets: 4}))
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "A-b_c.9%", VBuckets: 4}))
 	})
 }
 
 // Engines have at most 65 535 vbuckets. A bucket with one more, which embedded nodes take, may be there already.
 func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
-		i.open(2)
-		defer i.close()
+		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
+		fc.open(2)
+		defer fc.close()
 		large := BucketConfig{Name: "large", VBuckets: 65536}
-		require.ErrorContains(t, i.cluster.CreateBucket(t.Context(), large), "65536 vbuckets, must be 1 to 65535")
-		assert.False(t, i.world.nodes["n0"].exists, "no node is asked")
+		require.ErrorContains(t, fc.cluster.CreateBucket(t.Context(), large), "65536 vbuckets, must be 1 to 65535")
+		assert.False(t, fc.world.nodes["n0"].exists, "no node is asked")
 
-		buckets, err := store.NewBuckets(t.Context(), i.store)
+		buckets, err := store.NewBuckets(t.Context(), fc.store)
 		require.NoError(t, err)
 		_, err = buckets.Create(t.Context(), store.BucketDoc{Name: "large", VBuckets: 65536})
 		require.NoError(t, err)
-		require.ErrorIs(t, i.cluster.CreateBucket(t.Context(), large), store.ErrConflict, "a configuration that names it still does")
+		require.ErrorIs(t, fc.cluster.CreateBucket(t.Context(), large), store.ErrConflict, "a configuration that names it still does")
 	})
 }
 
@@ -129,48 +129,48 @@ func TestTheEngineChoosesTheNumberOfShards(t *testing.T) {
 }
 
 // inBucket runs a test with a bucket on three nodes, each vbucket of which has documents.
-func inBucket(t *testing.T, replicas int, test func(t *testing.T, i *interrupted)) {
+func inBucket(t *testing.T, replicas int, test func(t *testing.T, fc *fakeCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
-		i.openWith(3, BucketConfig{VBuckets: 6, Replicas: replicas})
-		defer func() { i.close() }()
-		test(t, i)
-		assert.Empty(t, i.world.violations)
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: store.NewMemory()}
+		fc.openWith(3, BucketConfig{VBuckets: 6, Replicas: replicas})
+		defer func() { fc.close() }()
+		test(t, fc)
+		assert.Empty(t, fc.world.violations)
 	})
 }
 
-func (i *interrupted) edit(edit BucketEdit) BucketChange {
-	i.t.Helper()
-	change, err := i.cluster.EditBucket(i.t.Context(), "orders", edit)
-	require.NoError(i.t, err)
+func (fc *fakeCluster) edit(edit BucketEdit) BucketChange {
+	fc.t.Helper()
+	change, err := fc.cluster.EditBucket(fc.t.Context(), "orders", edit)
+	require.NoError(fc.t, err)
 	return change
 }
 
-func (i *interrupted) bucket() BucketStatus {
-	i.t.Helper()
-	status, err := i.cluster.Status(i.t.Context())
-	require.NoError(i.t, err)
-	require.Len(i.t, status.Buckets, 1)
+func (fc *fakeCluster) bucket() BucketStatus {
+	fc.t.Helper()
+	status, err := fc.cluster.Status(fc.t.Context())
+	require.NoError(fc.t, err)
+	require.Len(fc.t, status.Buckets, 1)
 	return status.Buckets[0]
 }
 
-func (i *interrupted) balance() {
-	i.t.Helper()
-	run, err := i.cluster.Rebalance(i.t.Context(), Request{})
-	require.NoError(i.t, err)
-	report, err := run.Wait(i.t.Context())
-	require.NoError(i.t, err)
-	require.NoError(i.t, report.Err)
-	require.Equal(i.t, i.before, i.world.data())
+func (fc *fakeCluster) balance() {
+	fc.t.Helper()
+	run, err := fc.cluster.Rebalance(fc.t.Context(), Request{})
+	require.NoError(fc.t, err)
+	report, err := run.Wait(fc.t.Context())
+	require.NoError(fc.t, err)
+	require.NoError(fc.t, report.Err)
+	require.Equal(fc.t, fc.before, fc.world.data())
 }
 
 // quotas are those of the bucket on each node.
-func (i *interrupted) quotas() map[string]int64 {
-	i.world.mu.Lock()
-	defer i.world.mu.Unlock()
+func (fc *fakeCluster) quotas() map[string]int64 {
+	fc.world.mu.Lock()
+	defer fc.world.mu.Unlock()
 	quotas := map[string]int64{}
-	for name, node := range i.world.nodes {
+	for name, node := range fc.world.nodes {
 		if node.exists {
 			quotas[name] = node.quota
 		}
@@ -179,82 +179,82 @@ func (i *interrupted) quotas() map[string]int64 {
 }
 
 func TestReplicasAreBuiltAndDeletedByTheNextRebalance(t *testing.T) {
-	inBucket(t, 1, func(t *testing.T, i *interrupted) {
-		i.edit(BucketEdit{Replicas: new(2)})
-		require.NoError(t, i.janitor().Problem())
-		assert.Equal(t, 6, i.bucket().Map.Short)
-		i.balance()
-		assert.Equal(t, 2, i.bucket().Replicas)
-		assert.Zero(t, i.bucket().Map.Short)
+	inBucket(t, 1, func(t *testing.T, fc *fakeCluster) {
+		fc.edit(BucketEdit{Replicas: new(2)})
+		require.NoError(t, fc.janitor().Problem())
+		assert.Equal(t, 6, fc.bucket().Map.Short)
+		fc.balance()
+		assert.Equal(t, 2, fc.bucket().Replicas)
+		assert.Zero(t, fc.bucket().Map.Short)
 		for vb := range uint16(6) {
-			assert.Equal(t, 3, i.world.holders(vb))
+			assert.Equal(t, 3, fc.world.holders(vb))
 		}
 
-		i.edit(BucketEdit{Replicas: new(0)})
-		require.NoError(t, i.janitor().Problem())
-		assert.Equal(t, 3, i.world.holders(0), "the janitor deletes nothing")
-		i.balance()
+		fc.edit(BucketEdit{Replicas: new(0)})
+		require.NoError(t, fc.janitor().Problem())
+		assert.Equal(t, 3, fc.world.holders(0), "the janitor deletes nothing")
+		fc.balance()
 		for vb := range uint16(6) {
-			assert.Equal(t, 1, i.world.holders(vb))
+			assert.Equal(t, 1, fc.world.holders(vb))
 		}
 	})
 }
 
 // Surplus replicas are as good as others until a rebalance has deleted them.
 func TestASurplusReplicaReplacesALostActive(t *testing.T) {
-	inBucket(t, 1, func(t *testing.T, i *interrupted) {
-		i.edit(BucketEdit{Replicas: new(0)})
-		i.world.takeDownForFailover("n0")
-		report, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
+	inBucket(t, 1, func(t *testing.T, fc *fakeCluster) {
+		fc.edit(BucketEdit{Replicas: new(0)})
+		fc.world.takeDownForFailover("n0")
+		report, err := fc.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.Equal(t, i.before, i.world.data())
+		assert.Equal(t, fc.before, fc.world.data())
 	})
 }
 
 func TestEveryNodeGetsTheQuota(t *testing.T) {
 	const first, second, third = 256 << 20, 512 << 20, 1 << 30
-	inBucket(t, 1, func(t *testing.T, i *interrupted) {
-		assert.Equal(t, map[string]int64{"n0": first, "n1": first, "n2": first}, i.quotas())
-		assert.Empty(t, i.edit(BucketEdit{QuotaBytes: new(int64(second))}).Waiting)
-		assert.Equal(t, map[string]int64{"n0": second, "n1": second, "n2": second}, i.quotas())
-		assert.Equal(t, int64(second), i.bucket().QuotaBytes)
+	inBucket(t, 1, func(t *testing.T, fc *fakeCluster) {
+		assert.Equal(t, map[string]int64{"n0": first, "n1": first, "n2": first}, fc.quotas())
+		assert.Empty(t, fc.edit(BucketEdit{QuotaBytes: new(int64(second))}).Waiting)
+		assert.Equal(t, map[string]int64{"n0": second, "n1": second, "n2": second}, fc.quotas())
+		assert.Equal(t, int64(second), fc.bucket().QuotaBytes)
 
-		i.world.setDown("n1", true)
-		i.world.reconnect("n1")
-		assert.Equal(t, []string{"n1"}, i.edit(BucketEdit{QuotaBytes: new(int64(third))}).Waiting)
-		i.world.setDown("n1", false)
+		fc.world.setDown("n1", true)
+		fc.world.reconnect("n1")
+		assert.Equal(t, []string{"n1"}, fc.edit(BucketEdit{QuotaBytes: new(int64(third))}).Waiting)
+		fc.world.setDown("n1", false)
 		<-time.After(time.Minute)
-		assert.Equal(t, map[string]int64{"n0": third, "n1": third, "n2": third}, i.quotas(), "it has returned")
+		assert.Equal(t, map[string]int64{"n0": third, "n1": third, "n2": third}, fc.quotas(), "it has returned")
 
-		i.world.restart("n2")
+		fc.world.restart("n2")
 		<-time.After(time.Minute)
-		i.addNode()
-		i.balance()
-		assert.Equal(t, map[string]int64{"n0": third, "n1": third, "n2": third, "n3": third}, i.quotas(), "restarted and new")
+		fc.addNode()
+		fc.balance()
+		assert.Equal(t, map[string]int64{"n0": third, "n1": third, "n2": third, "n3": third}, fc.quotas(), "restarted and new")
 	})
 }
 
 // The quota was stored, but had not reached the nodes yet.
 func TestTheNextManagerAppliesAChangedQuota(t *testing.T) {
-	inBucket(t, 1, func(t *testing.T, i *interrupted) {
-		i.close()
-		buckets, err := store.NewBuckets(t.Context(), i.store)
+	inBucket(t, 1, func(t *testing.T, fc *fakeCluster) {
+		fc.close()
+		buckets, err := store.NewBuckets(t.Context(), fc.store)
 		require.NoError(t, err)
-		creator := nodes.New(nodes.Options{Buckets: buckets, Store: i.store}, nil).Creator
+		creator := nodes.New(nodes.Options{Buckets: buckets, Store: fc.store}, nil).Creator
 		require.NoError(t, creator.Change(t.Context(), "orders", func(c *nodes.StoredConfig) { c.QuotaBytes = 1 << 30 }))
-		i.open(3)
+		fc.open(3)
 		<-time.After(time.Second)
-		assert.Equal(t, map[string]int64{"n0": 1 << 30, "n1": 1 << 30, "n2": 1 << 30}, i.quotas())
+		assert.Equal(t, map[string]int64{"n0": 1 << 30, "n1": 1 << 30, "n2": 1 << 30}, fc.quotas())
 	})
 }
 
 func TestABucketHasItsOwnCompactionSettings(t *testing.T) {
-	inBucket(t, 0, func(t *testing.T, i *interrupted) {
+	inBucket(t, 0, func(t *testing.T, fc *fakeCluster) {
 		for _, want := range []BucketCompaction{{Threshold: 50}, {Disabled: true}, {}} {
-			i.edit(BucketEdit{Compaction: &want})
-			assert.Equal(t, &want, i.bucket().Compaction)
-			disabled, threshold := i.cluster.nodes.Creator.Compaction(t.Context(), "orders")
+			fc.edit(BucketEdit{Compaction: &want})
+			assert.Equal(t, &want, fc.bucket().Compaction)
+			disabled, threshold := fc.cluster.nodes.Creator.Compaction(t.Context(), "orders")
 			assert.Equal(t, want.Disabled, disabled)
 			assert.Equal(t, want.Threshold, threshold)
 		}
@@ -262,14 +262,14 @@ func TestABucketHasItsOwnCompactionSettings(t *testing.T) {
 }
 
 func TestInvalidBucketEditsAreRefused(t *testing.T) {
-	inBucket(t, 0, func(t *testing.T, i *interrupted) {
+	inBucket(t, 0, func(t *testing.T, fc *fakeCluster) {
 		for _, edit := range []BucketEdit{
 			{Replicas: new(4)}, {Replicas: new(-1)}, {QuotaBytes: new(int64(0))}, {Compaction: &BucketCompaction{Threshold: 101}},
 		} {
-			_, err := i.cluster.EditBucket(t.Context(), "orders", edit)
+			_, err := fc.cluster.EditBucket(t.Context(), "orders", edit)
 			require.ErrorIs(t, err, ErrInvalidSetting)
 		}
-		_, err := i.cluster.EditBucket(t.Context(), "nobody", BucketEdit{})
+		_, err := fc.cluster.EditBucket(t.Context(), "nobody", BucketEdit{})
 		require.ErrorIs(t, err, store.ErrNotFound)
 	})
 }

@@ -27,26 +27,26 @@ import (
 // A server without a known address counts as silent: the janitor reports it, and changes nothing that depends on it.
 func TestAStoreWithUnknownServersCanBeOpened(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
-		i.close()
-		_, revision, err := i.store.Get(t.Context(), catalog.ClusterKey)
+		fc := newFakeCluster(t, 3)
+		fc.close()
+		_, revision, err := fc.store.Get(t.Context(), catalog.ClusterKey)
 		require.NoError(t, err)
-		require.NoError(t, i.store.Delete(t.Context(), catalog.ClusterKey, revision), "who its servers are is forgotten")
-		config, err := settings.Check(Config{Store: i.store, Nodes: []Node{fakeNodeNamed(0)}})
+		require.NoError(t, fc.store.Delete(t.Context(), catalog.ClusterKey, revision), "who its servers are is forgotten")
+		config, err := settings.Check(Config{Store: fc.store, Nodes: []Node{fakeNodeNamed(0)}})
 		require.NoError(t, err)
-		buckets, err := store.NewBuckets(t.Context(), i.store)
+		buckets, err := store.NewBuckets(t.Context(), fc.store)
 		require.NoError(t, err)
-		i.cluster, err = newCluster(config, buckets, i.world.network).start(t.Context())
+		fc.cluster, err = newCluster(config, buckets, fc.world.network).start(t.Context())
 		require.NoError(t, err)
-		defer i.close()
-		require.ErrorIs(t, i.janitor().Problem(), ErrUnknownNode)
-		assert.Equal(t, i.before, i.world.data())
+		defer fc.close()
+		require.ErrorIs(t, fc.janitor().Problem(), ErrUnknownNode)
+		assert.Equal(t, fc.before, fc.world.data())
 	})
 }
 
 func TestTheTreeShowsEverySupervisedProcess(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		tree, err := i.cluster.Tree(t.Context())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		tree, err := fc.cluster.Tree(t.Context())
 		require.NoError(t, err)
 		seen := map[string]bool{}
 		var walk func(n supervisor.Node)
@@ -66,51 +66,51 @@ func TestTheTreeShowsEverySupervisedProcess(t *testing.T) {
 
 func TestAClosedClusterReturnsErrClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
-		i.close()
-		i.close()
-		_, err := i.cluster.Rebalance(t.Context(), request)
+		fc := newFakeCluster(t, 3)
+		fc.close()
+		fc.close()
+		_, err := fc.cluster.Rebalance(t.Context(), request)
 		require.ErrorIs(t, err, ErrClosed)
-		_, err = i.cluster.Janitor(t.Context())
+		_, err = fc.cluster.Janitor(t.Context())
 		require.ErrorIs(t, err, ErrClosed)
-		_, err = i.cluster.State(t.Context())
+		_, err = fc.cluster.State(t.Context())
 		require.ErrorIs(t, err, ErrClosed)
-		require.ErrorIs(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "more"}), ErrClosed)
+		require.ErrorIs(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "more"}), ErrClosed)
 		require.NotErrorIs(t, err, ErrRebalanceRunning)
 	})
 }
 
 func TestAClosedClusterIsDoneWithoutAnError(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.cluster.Err())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		require.NoError(t, fc.cluster.Err())
 		select {
-		case <-i.cluster.Done():
+		case <-fc.cluster.Done():
 			assert.Fail(t, "it is open")
 		default:
 		}
-		i.close()
-		<-i.cluster.Done()
-		assert.NoError(t, i.cluster.Err())
-		i.open(3)
+		fc.close()
+		<-fc.cluster.Done()
+		assert.NoError(t, fc.cluster.Err())
+		fc.open(3)
 	})
 }
 
 func TestAClusterWhoseRootWasKilledIsDone(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.cluster.root.Exit(actors.Killed)
-		<-i.cluster.Done()
-		assert.ErrorIs(t, i.cluster.Err(), actors.Killed)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.cluster.root.Exit(actors.Killed)
+		<-fc.cluster.Done()
+		assert.ErrorIs(t, fc.cluster.Err(), actors.Killed)
 	})
 }
 
 func TestAClusterWhoseSupervisorsGaveUpSaysWhy(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		for i.cluster.root.Alive() {
-			i.cluster.system.Whereis(orchestrator.Name).Exit(actors.Killed)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		for fc.cluster.root.Alive() {
+			fc.cluster.system.Whereis(orchestrator.Name).Exit(actors.Killed)
 			synctest.Wait()
 		}
 		var gaveUp *supervisor.GaveUpError
-		require.ErrorAs(t, i.cluster.Err(), &gaveUp)
+		require.ErrorAs(t, fc.cluster.Err(), &gaveUp)
 		assert.ErrorIs(t, gaveUp, actors.Killed)
 	})
 }

@@ -18,16 +18,16 @@ const mib = 1 << 20
 
 func TestFragmentedFilesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
-		i.open(2)
-		defer i.close()
-		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
-		events := i.cluster.Events().Subscribe(1000)
+		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
+		fc.open(2)
+		defer fc.close()
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}))
+		events := fc.cluster.Events().Subscribe(1000)
 		defer events.Close()
-		ops := i.journal()
-		i.world.mu.Lock()
-		i.world.nodes["n1"].files = map[uint16]kv.FileSize{3: {File: 10 * mib, Data: 5 * mib}, 4: {File: 10 * mib, Data: 9 * mib}}
-		i.world.mu.Unlock()
+		ops := fc.journal()
+		fc.world.mu.Lock()
+		fc.world.nodes["n1"].files = map[uint16]kv.FileSize{3: {File: 10 * mib, Data: 5 * mib}, 4: {File: 10 * mib, Data: 9 * mib}}
+		fc.world.mu.Unlock()
 		for {
 			event := <-events.C()
 			if e, ok := event.(FilesCompacted); ok {
@@ -42,36 +42,36 @@ func TestFragmentedFilesAreCompacted(t *testing.T) {
 
 // Its files may be those of another bucket of the name.
 func TestAnEngineOfAnotherClusterIsNotCompacted(t *testing.T) {
-	inFakes(t, 2, 2, BucketConfig{VBuckets: 8, Replicas: 1}, func(t *testing.T, i *interrupted) {
-		ops := i.journal()
-		i.world.mu.Lock()
-		taken := i.world.nodes["n1"]
+	inFakes(t, 2, 2, BucketConfig{VBuckets: 8, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
+		ops := fc.journal()
+		fc.world.mu.Lock()
+		taken := fc.world.nodes["n1"]
 		taken.list = `{"clusterUUID":"c2","clusterName":"production","engineUUID":"e2","rev":1}`
-		i.world.mu.Unlock()
-		i.janitor()
-		i.world.mu.Lock()
+		fc.world.mu.Unlock()
+		fc.janitor()
+		fc.world.mu.Lock()
 		taken.files = map[uint16]kv.FileSize{3: {File: 10 * mib, Data: 5 * mib}}
-		i.world.mu.Unlock()
+		fc.world.mu.Unlock()
 		<-time.After(3 * compaction.Interval)
 		assert.Zero(t, countByKind(ops())["compact"])
 	})
 }
 
 func TestOnlyARunningMoveHoldsBackCompaction(t *testing.T) {
-	inFakes(t, 2, 2, BucketConfig{VBuckets: 8}, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
+	inFakes(t, 2, 2, BucketConfig{VBuckets: 8}, func(t *testing.T, fc *fakeCluster) {
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
 		files := map[uint16]kv.FileSize{}
-		for vb, chain := range i.chains() {
+		for vb, chain := range fc.chains() {
 			if chain.Active() == "n1" {
 				files[uint16(vb)] = kv.FileSize{File: 10 * mib, Data: mib}
 			}
 		}
-		i.world.mu.Lock()
-		i.world.nodes["n1"].files = files
-		i.world.mu.Unlock()
+		fc.world.mu.Lock()
+		fc.world.nodes["n1"].files = files
+		fc.world.mu.Unlock()
 		fragmented := func() (vbs []uint16) {
-			i.world.mu.Lock()
-			defer i.world.mu.Unlock()
+			fc.world.mu.Lock()
+			defer fc.world.mu.Unlock()
 			for vb, size := range files {
 				if size.File > size.Data {
 					vbs = append(vbs, vb)
@@ -80,7 +80,7 @@ func TestOnlyARunningMoveHoldsBackCompaction(t *testing.T) {
 			return vbs
 		}
 		moving := make(chan uint16, 1)
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "persistence" {
 				return nil
 			}
@@ -88,7 +88,7 @@ func TestOnlyARunningMoveHoldsBackCompaction(t *testing.T) {
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0"}})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0"}})
 		require.NoError(t, err)
 		<-time.After(compaction.Interval + time.Second)
 		assert.Equal(t, []uint16{<-moving}, fragmented())

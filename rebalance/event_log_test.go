@@ -19,13 +19,13 @@ import (
 
 // A follower gets every event once and in order, unless it falls behind by more than the log's capacity.
 func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		seen := make(chan LoggedEvent)
 		go func() {
 			defer close(seen)
-			for e := range i.cluster.FollowEventLog(ctx, 0) {
+			for e := range fc.cluster.FollowEventLog(ctx, 0) {
 				select {
 				case seen <- e:
 				case <-ctx.Done():
@@ -44,17 +44,17 @@ func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
 		}
 		first := next()
 		assert.Equal(t, uint64(1), first.Seq)
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		synctest.Wait() // it has read nothing of all this
-		events, err := i.cluster.EventLog(t.Context(), 0)
+		events, err := fc.cluster.EventLog(t.Context(), 0)
 		require.NoError(t, err)
 		require.Greater(t, len(events), 50)
 		for _, want := range events[1:] {
 			require.Equal(t, want, next())
 		}
-		i.cluster.Events().Publish(TargetReset{Bucket: "orders"})
+		fc.cluster.Events().Publish(TargetReset{Bucket: "orders"})
 		assert.Equal(t, "resetFastForwardMap", next().Type)
 		cancel()
 		assert.Zero(t, next(), "it is closed")
@@ -64,31 +64,31 @@ func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
 // A follower ends with the cluster, after the last event; the log stays.
 func TestAFollowerOfTheEventLogEndsWithTheCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
+		fc := newFakeCluster(t, 3)
 		last := make(chan uint64)
 		go func() {
 			seq := uint64(0)
-			for e := range i.cluster.FollowEventLog(t.Context(), 0) {
+			for e := range fc.cluster.FollowEventLog(t.Context(), 0) {
 				seq = e.Seq
 			}
 			last <- seq
 		}()
 		synctest.Wait()
-		i.close()
+		fc.close()
 		seq := <-last
-		events, err := i.cluster.EventLog(t.Context(), 0)
+		events, err := fc.cluster.EventLog(t.Context(), 0)
 		require.NoError(t, err)
 		assert.Equal(t, events[len(events)-1].Seq, seq)
 	})
 }
 
 func TestAFollowerOfTheEventLogCanBeCancelledWhileEventsKeepComing(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		seen := 0
-		for range i.cluster.FollowEventLog(ctx, 0) {
-			i.cluster.Events().Publish(TargetReset{Bucket: "orders"})
+		for range fc.cluster.FollowEventLog(ctx, 0) {
+			fc.cluster.Events().Publish(TargetReset{Bucket: "orders"})
 			if seen++; seen == 3 {
 				cancel()
 			}
@@ -101,16 +101,16 @@ func TestAFollowerOfTheEventLogCanBeCancelledWhileEventsKeepComing(t *testing.T)
 // The events have the names that ns_server uses.
 func TestTheEventsOfAMoveAreLoggedInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
-		defer i.close()
-		i.world.setGate(func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Millisecond) })
+		fc := newFakeCluster(t, 3)
+		defer fc.close()
+		fc.world.setGate(func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Millisecond) })
 		synctest.Wait() // for the janitor
-		begun, err := i.cluster.EventLog(t.Context(), 0)
+		begun, err := fc.cluster.EventLog(t.Context(), 0)
 		require.NoError(t, err)
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		events, err := i.cluster.EventLog(t.Context(), begun[len(begun)-1].Seq)
+		events, err := fc.cluster.EventLog(t.Context(), begun[len(begun)-1].Seq)
 		require.NoError(t, err)
 
 		// The move of the vbucket that n0 was the active of.
@@ -156,22 +156,22 @@ func TestTheEventsOfAMoveAreLoggedInOrder(t *testing.T) {
 
 // A failure is in the log with its whole chain of causes.
 func TestTheEventLogHasTheCauses(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "takeover" {
 				return errInjected
 			}
 			return nil
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Failed, report.Outcome)
 		synctest.Wait() // the mover reports its moves only after the failure
-		i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+		fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
 			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		})
-		events, err := i.cluster.EventLog(t.Context(), 0)
+		events, err := fc.cluster.EventLog(t.Context(), 0)
 		require.NoError(t, err)
 		causes := map[string][]string{}
 		for _, e := range events {

@@ -22,20 +22,20 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 	for _, victim := range []string{"n0", "n1", "n3"} {
 		t.Run(victim, func(t *testing.T) {
 			broken := 0
-			everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+			everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 				reached := make(chan struct{})
-				i.world.setGate(func(_ context.Context, op fakeOp) error {
+				fc.world.setGate(func(_ context.Context, op fakeOp) error {
 					if op.Number == at {
-						i.world.takeDownForFailover(victim)
+						fc.world.takeDownForFailover(victim)
 						close(reached)
 					}
 					return nil
 				})
-				run := i.start()
+				run := fc.start()
 				if did, _ := reaches(t, run, reached); !did {
-					i.world.takeDownForFailover(victim)
+					fc.world.takeDownForFailover(victim)
 				}
-				i.requireFailover(victim)
+				fc.requireFailover(victim)
 				report, err := run.Wait(t.Context())
 				require.NoError(t, err)
 				if report.Outcome == Stopped {
@@ -44,7 +44,7 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 				if report.Outcome != Complete {
 					broken++
 				}
-				i.requireRebalanceWithout(victim)
+				fc.requireRebalanceWithout(victim)
 			})
 			assertOften(t, broken)
 		})
@@ -52,46 +52,46 @@ func TestANodeThatDiesAtAnyPointOfARebalanceIsFailedOver(t *testing.T) {
 }
 
 // requireFailover fails over a node that is down, runs the janitor, and checks that all vbuckets are served.
-func (i *interrupted) requireFailover(victim string) {
-	i.t.Helper()
+func (fc *fakeCluster) requireFailover(victim string) {
+	fc.t.Helper()
 	began := time.Now()
-	report, err := i.cluster.Failover(i.t.Context(), failoverOf(victim))
-	require.NoError(i.t, err)
-	require.NoError(i.t, report.Err)
-	assert.Less(i.t, time.Since(began), time.Minute)
-	i.world.setGate(nil)
-	require.NoError(i.t, i.janitor().Problem())
-	i.requireServed(victim)
+	report, err := fc.cluster.Failover(fc.t.Context(), failoverOf(victim))
+	require.NoError(fc.t, err)
+	require.NoError(fc.t, report.Err)
+	assert.Less(fc.t, time.Since(began), time.Minute)
+	fc.world.setGate(nil)
+	require.NoError(fc.t, fc.janitor().Problem())
+	fc.requireServed(victim)
 }
 
-func (i *interrupted) requireRebalanceWithout(victim string) {
-	i.t.Helper()
+func (fc *fakeCluster) requireRebalanceWithout(victim string) {
+	fc.t.Helper()
 	nodes := lists.Exclude([]string{"n0", "n1", "n2", "n3"}, victim)
-	run, err := i.cluster.Rebalance(i.t.Context(), Request{Keep: nodes})
-	require.NoError(i.t, err)
-	report, err := run.Wait(i.t.Context())
-	require.NoError(i.t, err)
-	require.NoError(i.t, report.Err)
-	require.True(i.t, i.chains().Balanced(nodes...))
-	i.requireServed(victim)
+	run, err := fc.cluster.Rebalance(fc.t.Context(), Request{Keep: nodes})
+	require.NoError(fc.t, err)
+	report, err := run.Wait(fc.t.Context())
+	require.NoError(fc.t, err)
+	require.NoError(fc.t, report.Err)
+	require.True(fc.t, fc.chains().Balanced(nodes...))
+	fc.requireServed(victim)
 }
 
 // everyPointOfAFailover calls interrupt for operations of a failover of n0, all or a sample.
-func everyPointOfAFailover(t *testing.T, interrupt func(t *testing.T, i *interrupted, at int)) {
+func everyPointOfAFailover(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, at int)) {
 	t.Helper()
 	t.Parallel()
 	var operations []fakeOp
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		done := i.journal()
-		require.NoError(t, i.failOver(failoverOf("n0")).Err)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		done := fc.journal()
+		require.NoError(t, fc.failOver(failoverOf("n0")).Err)
 		operations = done()
 	})
 	require.Greater(t, len(operations), 15)
 	for _, at := range pointsOf(t, operations) {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 			defer logPoint(t, at)
-			i.world.takeDownForFailover("n0")
-			interrupt(t, i, at)
+			fc.world.takeDownForFailover("n0")
+			interrupt(t, fc, at)
 		})
 		if t.Failed() {
 			return
@@ -101,22 +101,22 @@ func everyPointOfAFailover(t *testing.T, interrupt func(t *testing.T, i *interru
 
 // Whichever operation fails, repeating the failover completes it.
 func TestAFailoverThatFailsAtAnyPoint(t *testing.T) {
-	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
 				return errInjected
 			}
 			return nil
 		})
-		_, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
+		_, err := fc.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
-		i.requireFailover("n0")
+		fc.requireFailover("n0")
 	})
 }
 
 func TestAFailoverThatHangsAtAnyPoint(t *testing.T) {
-	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Number != at {
 				return nil
 			}
@@ -124,10 +124,10 @@ func TestAFailoverThatHangsAtAnyPoint(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		began := time.Now()
-		_, err := i.cluster.Failover(t.Context(), failoverOf("n0"))
+		_, err := fc.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)
 		assert.Less(t, time.Since(began), 10*time.Minute)
-		i.requireFailover("n0")
+		fc.requireFailover("n0")
 	})
 }
 
@@ -141,32 +141,32 @@ func (w knownDown) Heard(node string) bool { return node != w.node }
 
 // The next manager completes the failover by itself.
 func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
-	everyPointOfAFailover(t, func(t *testing.T, i *interrupted, at int) {
+	everyPointOfAFailover(t, func(t *testing.T, fc *fakeCluster, at int) {
 		// Without agents, the next manager only trusts the replicas if this one has seen the node go down.
 		synctest.Wait()
-		i.cluster.janitor.Repairer.Workers = knownDown{i.cluster.janitor.Repairer.Workers, "n0"}
-		i.janitor()
-		reached := i.hangAt(at)
+		fc.cluster.janitor.Repairer.Workers = knownDown{fc.cluster.janitor.Repairer.Workers, "n0"}
+		fc.janitor()
+		reached := fc.hangAt(at)
 		told := make(chan struct{})
 		go func() {
-			_, _ = i.cluster.Failover(context.Background(), failoverOf("n0"))
+			_, _ = fc.cluster.Failover(context.Background(), failoverOf("n0"))
 			close(told)
 		}()
 		select {
 		case <-reached:
 		case <-told:
 		}
-		i.close()
+		fc.close()
 		<-told
-		i.world.setGate(nil)
-		require.NoError(t, i.reopen())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.reopen())
 		synctest.Wait()
-		if i.members()[0].Membership == Active {
+		if fc.members()[0].Membership == Active {
 			require.LessOrEqual(t, at, 2*3, "only the checks, which ask each survivor, come before it begins")
-			require.NoError(t, i.failOver(failoverOf("n0")).Err)
+			require.NoError(t, fc.failOver(failoverOf("n0")).Err)
 		}
-		require.NoError(t, i.janitor().Problem())
-		i.requireServed("n0")
-		assert.Equal(t, FailedOver, i.members()[0].Membership)
+		require.NoError(t, fc.janitor().Problem())
+		fc.requireServed("n0")
+		assert.Equal(t, FailedOver, fc.members()[0].Membership)
 	})
 }

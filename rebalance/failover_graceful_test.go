@@ -15,25 +15,25 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-func (i *interrupted) startGracefulFailover(nodes ...string) *Run {
-	i.t.Helper()
-	run, err := i.cluster.GracefulFailover(i.t.Context(), nodes)
-	require.NoError(i.t, err)
+func (fc *fakeCluster) startGracefulFailover(nodes ...string) *Run {
+	fc.t.Helper()
+	run, err := fc.cluster.GracefulFailover(fc.t.Context(), nodes)
+	require.NoError(fc.t, err)
 	return run
 }
 
 // The actives move away before the node is failed over, so no vbucket is ever without an active.
 func TestAGracefulFailoverLosesNothing(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		before := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		before := fc.chains()
 		var demoted atomic.Int32
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "state dead" {
 				demoted.Add(1)
 			}
 			return nil
 		})
-		run := i.startGracefulFailover("n0")
+		run := fc.startGracefulFailover("n0")
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
@@ -45,20 +45,20 @@ func TestAGracefulFailoverLosesNothing(t *testing.T) {
 		assert.Empty(t, report.Failover.Buckets[0].Promoted, "it was the active of nothing any more")
 		assert.Zero(t, demoted.Load())
 		for vb, chain := range before {
-			assert.Equal(t, chain.Without("n0"), i.chains()[vb])
+			assert.Equal(t, chain.Without("n0"), fc.chains()[vb])
 		}
-		assert.Equal(t, FailedOver, i.members()[0].Membership)
-		state, err := i.cluster.State(t.Context())
+		assert.Equal(t, FailedOver, fc.members()[0].Membership)
+		state, err := fc.cluster.State(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Idle, state)
-		require.NoError(t, i.janitor().Problem())
-		i.requireServed("n0")
+		require.NoError(t, fc.janitor().Problem())
+		fc.requireServed("n0")
 	})
 }
 
 func TestAGracefulFailoverWithoutOtherCopiesIsRefused(t *testing.T) {
-	inFakes(t, 3, 3, BucketConfig{VBuckets: 6}, func(t *testing.T, i *interrupted) {
-		c := i.cluster
+	inFakes(t, 3, 3, BucketConfig{VBuckets: 6}, func(t *testing.T, fc *fakeCluster) {
+		c := fc.cluster
 		_, err := c.GracefulFailover(t.Context(), []string{"n0"})
 		var unsafe *UnsafeFailover
 		require.ErrorAs(t, err, &unsafe)
@@ -74,45 +74,45 @@ func TestAGracefulFailoverWithoutOtherCopiesIsRefused(t *testing.T) {
 
 // The new order is made from what the janitor left, not from the map that was there before it.
 func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		vb := uint16(0)
-		for n, chain := range i.chains() {
+		for n, chain := range fc.chains() {
 			if chain.Active() == "n1" && chain[1] == "n2" {
 				vb = uint16(n)
 			}
 		}
 		// A takeover has come to its end and the map has not: the janitor will make it n2's.
-		i.damage("n1", vb, mcbp.VBucketDead)
-		i.damage("n2", vb, mcbp.VBucketActive)
-		report, err := i.startGracefulFailover("n1").Wait(t.Context())
+		fc.damage("n1", vb, mcbp.VBucketDead)
+		fc.damage("n2", vb, mcbp.VBucketActive)
+		report, err := fc.startGracefulFailover("n1").Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.Equal(t, "n2", i.chains()[vb].Active())
-		i.requireServed("n1")
+		assert.Equal(t, "n2", fc.chains()[vb].Active())
+		fc.requireServed("n1")
 	})
 }
 
 // Until its moves are complete, it is just a rebalance.
 func TestAStoppedGracefulFailoverFailsNoNodeOver(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		reached, _ := i.holdAt("takeover")
-		run := i.startGracefulFailover("n0")
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		reached, _ := fc.holdAt("takeover")
+		run := fc.startGracefulFailover("n0")
 		<-reached
-		_, err := i.cluster.GracefulFailover(t.Context(), []string{"n1"})
+		_, err := fc.cluster.GracefulFailover(t.Context(), []string{"n1"})
 		require.ErrorIs(t, err, ErrRebalanceRunning)
 		require.NoError(t, run.Stop(t.Context()))
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Stopped, report.Outcome)
 		assert.Nil(t, report.Failover)
-		assert.Equal(t, Active, i.members()[0].Membership)
-		i.world.setGate(nil)
-		require.NoError(t, i.janitor().Problem())
-		i.requireServed()
-		report, err = i.startGracefulFailover("n0").Wait(t.Context())
+		assert.Equal(t, Active, fc.members()[0].Membership)
+		fc.world.setGate(nil)
+		require.NoError(t, fc.janitor().Problem())
+		fc.requireServed()
+		report, err = fc.startGracefulFailover("n0").Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		i.requireServed("n0")
+		fc.requireServed("n0")
 	})
 }
 
@@ -130,20 +130,20 @@ func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	operations := 0
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setGate(func(context.Context, fakeOp) error { return nil })
-		report, err := i.startGracefulFailover("n0").Wait(t.Context())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(context.Context, fakeOp) error { return nil })
+		report, err := fc.startGracefulFailover("n0").Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		i.world.mu.Lock()
-		defer i.world.mu.Unlock()
-		operations = i.world.number
+		fc.world.mu.Lock()
+		defer fc.world.mu.Unlock()
+		operations = fc.world.number
 	})
 	outcomes := map[Outcome]int{}
 	for at := 1; at <= operations && !t.Failed(); at += 3 {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 			reached := make(chan struct{})
-			i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 				if op.Number == at {
 					close(reached)
 					<-ctx.Done()
@@ -151,21 +151,21 @@ func TestAGracefulFailoverThatIsStoppedAtAnyPoint(t *testing.T) {
 				}
 				return nil
 			})
-			run := i.startGracefulFailover("n0")
+			run := fc.startGracefulFailover("n0")
 			reaches(t, run, reached)
 			require.NoError(t, run.Stop(t.Context()))
 			report, err := run.Wait(t.Context())
 			require.NoError(t, err)
 			outcomes[report.Outcome]++
-			i.world.setGate(nil)
+			fc.world.setGate(nil)
 			if report.Failover == nil {
-				assert.Equal(t, Active, i.members()[0].Membership)
+				assert.Equal(t, Active, fc.members()[0].Membership)
 			} else if report.Outcome == Failed { // something hung in its failover, which is not stopped
 				assert.Error(t, report.Failover.Err)
-				require.NoError(t, i.failOver(failoverOf("n0")).Err)
+				require.NoError(t, fc.failOver(failoverOf("n0")).Err)
 			}
-			require.NoError(t, i.janitor().Problem())
-			assert.Equal(t, i.before, i.world.data())
+			require.NoError(t, fc.janitor().Problem())
+			assert.Equal(t, fc.before, fc.world.data())
 		})
 	}
 	assert.Positive(t, outcomes[Stopped])

@@ -22,7 +22,7 @@ import (
 // moveWorld is one vbucket on fake nodes, which the production code moves from any chain to any other, as a rebalance would. Its nodes are A (n0), B
 // (n1), C (n2) and a new one, N (n3).
 type moveWorld struct {
-	*interrupted
+	*fakeCluster
 }
 
 const (
@@ -40,7 +40,7 @@ func allNodes() []string { return []string{nodeA, nodeB, nodeC, nodeN} }
 func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *moveWorld)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := &moveWorld{&interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}}
+		w := &moveWorld{&fakeCluster{t: t, world: newFakeWorld(4), store: store.NewMemory()}}
 		w.open(4)
 		defer func() { w.close() }()
 		w.begin(chain)

@@ -21,36 +21,36 @@ import (
 // In these tests the periodic janitor runs once a day, so it plays no part in them.
 
 // until waits for something that happens by itself, in virtual time, and well before the periodic janitor.
-func (i *interrupted) until(what string, condition func() bool) {
-	i.t.Helper()
+func (fc *fakeCluster) until(what string, condition func() bool) {
+	fc.t.Helper()
 	for range 600 {
 		synctest.Wait()
 		if condition() {
 			return
 		}
-		require.NoError(i.t, after(i.t.Context(), 100*time.Millisecond))
+		require.NoError(fc.t, after(fc.t.Context(), 100*time.Millisecond))
 	}
-	require.Fail(i.t, "it does not happen", what)
+	require.Fail(fc.t, "it does not happen", what)
 }
 
-func (i *interrupted) admits(node string) bool {
-	i.world.mu.Lock()
-	defer i.world.mu.Unlock()
-	return i.world.nodes[node].admits
+func (fc *fakeCluster) admits(node string) bool {
+	fc.world.mu.Lock()
+	defer fc.world.mu.Unlock()
+	return fc.world.nodes[node].admits
 }
 
 // settle waits until a node lets clients in and no run of the janitor is under way.
-func (i *interrupted) settle(nodes ...string) {
-	i.t.Helper()
-	i.until("clients are let in", func() bool { return !slices.ContainsFunc(nodes, func(n string) bool { return !i.admits(n) }) })
-	i.janitor()
+func (fc *fakeCluster) settle(nodes ...string) {
+	fc.t.Helper()
+	fc.until("clients are let in", func() bool { return !slices.ContainsFunc(nodes, func(n string) bool { return !fc.admits(n) }) })
+	fc.janitor()
 }
 
 func TestARestartedNodeServesAgainAtOnce(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.restart("n0")
-		i.settle("n0")
-		i.requireServed()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.restart("n0")
+		fc.settle("n0")
+		fc.requireServed()
 	})
 }
 
@@ -58,18 +58,18 @@ func TestARestartedNodeServesAgainIfAnyOneRequestFails(t *testing.T) {
 	for at, reached := 1, true; reached; at++ {
 		reached = false
 		t.Run(strconv.Itoa(at), func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 				var requests atomic.Int64
-				i.world.setGate(func(_ context.Context, op fakeOp) error {
-					if op.Node != "n0" || i.admits("n0") || requests.Add(1) != int64(at) {
+				fc.world.setGate(func(_ context.Context, op fakeOp) error {
+					if op.Node != "n0" || fc.admits("n0") || requests.Add(1) != int64(at) {
 						return nil
 					}
 					t.Log("failing", op)
 					return errDown
 				})
-				i.world.restart("n0")
-				i.settle("n0")
-				i.requireServed()
+				fc.world.restart("n0")
+				fc.settle("n0")
+				fc.requireServed()
 				reached = requests.Load() >= int64(at)
 			})
 		})
@@ -77,33 +77,33 @@ func TestARestartedNodeServesAgainIfAnyOneRequestFails(t *testing.T) {
 }
 
 func TestAllNodesRestartedAtOnceComeUpByThemselves(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		for _, node := range []string{"n0", "n1", "n2"} {
-			i.world.restart(node)
+			fc.world.restart(node)
 		}
-		i.settle("n0", "n1", "n2")
-		i.requireServed()
+		fc.settle("n0", "n1", "n2")
+		fc.requireServed()
 	})
 }
 
 // The order is: create the bucket, warm up, set the states, enable traffic.
 func TestARestartedNodeAdmitsClientsLast(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
 		vb := slices.IndexFunc(m, func(c vbmap.Chain) bool { return c[1] == "n0" })
-		ops := i.journal()
-		i.world.mu.Lock()
-		i.world.nodes["n0"].cold = true
-		i.world.nodes["n0"].copies[uint16(vb)].state = mcbp.VBucketActive // it was, when the disk was last written
-		i.world.mu.Unlock()
-		i.world.restart("n0")
+		ops := fc.journal()
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].cold = true
+		fc.world.nodes["n0"].copies[uint16(vb)].state = mcbp.VBucketActive // it was, when the disk was last written
+		fc.world.mu.Unlock()
+		fc.world.restart("n0")
 		require.NoError(t, after(t.Context(), 10*time.Second))
-		assert.False(t, i.admits("n0"), "it is still being read from disk")
+		assert.False(t, fc.admits("n0"), "it is still being read from disk")
 		assert.Zero(t, countByKind(ops())["state replica"]+countByKind(ops())["state dead"])
-		i.world.mu.Lock()
-		i.world.nodes["n0"].cold = false
-		i.world.mu.Unlock()
-		i.settle("n0")
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].cold = false
+		fc.world.mu.Unlock()
+		fc.settle("n0")
 		var order []string
 		for _, op := range ops() {
 			if op.Node == "n0" && slices.Contains([]string{"create bucket", "state dead", "enable traffic"}, op.What) {
@@ -111,28 +111,28 @@ func TestARestartedNodeAdmitsClientsLast(t *testing.T) {
 			}
 		}
 		assert.Equal(t, []string{"create bucket", "state dead", "enable traffic"}, slices.Compact(order))
-		i.requireServed()
+		fc.requireServed()
 	})
 }
 
 // A stream may take long to come up again.
 func TestClientsDoNotWaitForTheStreams(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		_, release := i.holdAt("open")
-		i.world.restart("n0")
-		i.until("clients are let in", func() bool { return i.admits("n0") })
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		_, release := fc.holdAt("open")
+		fc.world.restart("n0")
+		fc.until("clients are let in", func() bool { return fc.admits("n0") })
 		release()
-		i.janitor()
-		i.requireServed()
+		fc.janitor()
+		fc.requireServed()
 	})
 }
 
 // The janitor may be waiting for another node, and for long.
 func TestANodeThatWasRestartedDoesNotWaitForTheJanitor(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		waiting, wait := signal()
 		var asked atomic.Bool
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node == "n1" && op.What == "query" && !asked.Swap(true) {
 				wait()
 				<-ctx.Done()
@@ -141,31 +141,31 @@ func TestANodeThatWasRestartedDoesNotWaitForTheJanitor(t *testing.T) {
 			return nil
 		})
 		reports := make(chan JanitorReport, 1)
-		go func() { reports <- i.janitor() }()
+		go func() { reports <- fc.janitor() }()
 		<-waiting
 		began := time.Now()
-		i.world.restart("n0")
-		i.until("clients are let in", func() bool { return i.admits("n0") })
-		assert.Less(t, time.Since(began), i.cluster.limits.Query)
+		fc.world.restart("n0")
+		fc.until("clients are let in", func() bool { return fc.admits("n0") })
+		assert.Less(t, time.Since(began), fc.cluster.limits.Query)
 		require.NoError(t, (<-reports).Problem(), "whoever asked gets the report of the next run")
-		i.requireServed()
+		fc.requireServed()
 	})
 }
 
 // An active whose replica does not answer may be outdated. It takes no writes, while the node's other vbuckets do.
 func TestAnUnverifiedActiveTakesNoWritesAfterARestart(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
-		i.world.setDown("n1", true)
-		i.world.reconnect("n1")
-		i.world.restart("n0")
-		i.until("n0 serves", func() bool { return i.admits("n0") })
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
+		fc.world.setDown("n1", true)
+		fc.world.reconnect("n1")
+		fc.world.restart("n0")
+		fc.until("n0 serves", func() bool { return fc.admits("n0") })
 		held, served := 0, 0
 		for vb, chain := range m {
 			if chain.Active() != "n0" {
 				continue
 			}
-			state := i.world.nodes["n0"].copies[uint16(vb)].state
+			state := fc.world.nodes["n0"].copies[uint16(vb)].state
 			if chain.Contains("n1") {
 				assert.Equal(t, mcbp.VBucketDead, state, "vb %d", vb)
 				held++
@@ -176,20 +176,20 @@ func TestAnUnverifiedActiveTakesNoWritesAfterARestart(t *testing.T) {
 		}
 		assert.Positive(t, held)
 		assert.Positive(t, served)
-		i.world.setDown("n1", false)
-		i.until("n1 is asked again", func() bool { return len(i.world.data()) == len(m) })
-		i.requireServed()
+		fc.world.setDown("n1", false)
+		fc.until("n1 is asked again", func() bool { return len(fc.world.data()) == len(m) })
+		fc.requireServed()
 	})
 }
 
 // Traffic stays enabled, and nothing is changed.
 func TestALostConnectionIsNotMistakenForARestart(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.janitor()
-		ops := i.journal()
-		i.world.reconnect("n1")
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.janitor()
+		ops := fc.journal()
+		fc.world.reconnect("n1")
 		require.NoError(t, after(t.Context(), time.Minute))
-		report := i.janitor()
+		report := fc.janitor()
 		require.NoError(t, report.Problem())
 		assert.Zero(t, report.Fixes())
 		assert.Zero(t, countByKind(ops())["enable traffic"])
@@ -197,31 +197,31 @@ func TestALostConnectionIsNotMistakenForARestart(t *testing.T) {
 }
 
 func TestCreateBucketIsRetriedAfterATemporaryFailure(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.mu.Lock()
-		i.world.nodes["n0"].creates = 5
-		i.world.mu.Unlock()
-		i.world.restart("n0")
-		i.settle("n0")
-		i.requireServed()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].creates = 5
+		fc.world.mu.Unlock()
+		fc.world.restart("n0")
+		fc.settle("n0")
+		fc.requireServed()
 	})
 }
 
 // A node refuses a bucket that somebody has paused as if it had none.
 func TestAPausedBucketIsNotMistakenForAMissingOne(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.mu.Lock()
-		i.world.nodes["n0"].state = kv.BucketPaused
-		i.world.mu.Unlock()
-		i.world.reconnect("n0")
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].state = kv.BucketPaused
+		fc.world.mu.Unlock()
+		fc.world.reconnect("n0")
 		var paused *BucketStateError
-		require.ErrorAs(t, i.janitor().Problem(), &paused)
+		require.ErrorAs(t, fc.janitor().Problem(), &paused)
 		assert.Equal(t, kv.BucketPaused, paused.State)
-		i.world.mu.Lock()
-		i.world.nodes["n0"].state = ""
-		i.world.mu.Unlock()
-		i.until("it is noticed", func() bool { return i.janitor().Problem() == nil })
-		i.requireServed()
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].state = ""
+		fc.world.mu.Unlock()
+		fc.until("it is noticed", func() bool { return fc.janitor().Problem() == nil })
+		fc.requireServed()
 	})
 }
 
@@ -229,75 +229,75 @@ func TestAPausedBucketIsNotMistakenForAMissingOne(t *testing.T) {
 // The fake world records any violation.
 func TestANodeThatWasFailedOverAdmitsNobodyBeforeItsCopiesAreDead(t *testing.T) {
 	for _, planned := range []bool{false, true} {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			i.world.takeDownForFailover("n0")
-			require.NoError(t, i.failOver(failoverOf("n0")).Err)
-			had := len(i.world.nodes["n0"].copies)
-			i.world.setDown("n0", false)
-			ops := i.journal()
-			i.world.restart("n0")
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			fc.world.takeDownForFailover("n0")
+			require.NoError(t, fc.failOver(failoverOf("n0")).Err)
+			had := len(fc.world.nodes["n0"].copies)
+			fc.world.setDown("n0", false)
+			ops := fc.journal()
+			fc.world.restart("n0")
 			require.NoError(t, after(t.Context(), time.Minute))
-			require.NoError(t, i.janitor().Problem())
+			require.NoError(t, fc.janitor().Problem())
 			for _, op := range ops() {
 				assert.False(t, op.Node == "n0" && (op.What == "create bucket" || op.What == "enable traffic"), "%v", op)
 			}
-			require.Len(t, i.world.nodes["n0"].copies, had, "its data stays")
+			require.Len(t, fc.world.nodes["n0"].copies, had, "its data stays")
 
-			require.NoError(t, i.cluster.AddBack(t.Context(), "n0"))
-			i.world.mu.Lock()
-			i.world.failedOver["n0"] = false
-			i.world.mu.Unlock()
+			require.NoError(t, fc.cluster.AddBack(t.Context(), "n0"))
+			fc.world.mu.Lock()
+			fc.world.failedOver["n0"] = false
+			fc.world.mu.Unlock()
 			var request Request
 			if planned {
-				plan, err := i.cluster.Plan(t.Context(), request)
+				plan, err := fc.cluster.Plan(t.Context(), request)
 				require.NoError(t, err)
 				request.Plan = plan
 			}
-			run, err := i.cluster.Rebalance(t.Context(), request)
+			run, err := fc.cluster.Rebalance(t.Context(), request)
 			require.NoError(t, err)
 			report, err := run.Wait(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, report.Err)
-			assert.True(t, i.admits("n0"))
-			i.requireServed()
+			assert.True(t, fc.admits("n0"))
+			fc.requireServed()
 		})
 	}
 }
 
 func TestARestartFailsTheRebalanceAndTheNextOneCompletes(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		moving, release := i.holdAt("takeover")
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		moving, release := fc.holdAt("takeover")
+		run := fc.start()
 		<-moving
-		i.world.restart("n1")
+		fc.world.restart("n1")
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		var restarted *NodeRestartedError
 		require.ErrorAs(t, report.Err, &restarted)
 		assert.Equal(t, "n1", restarted.Node)
 		release()
-		i.world.setGate(nil)
-		report, err = i.start().Wait(t.Context())
+		fc.world.setGate(nil)
+		report, err = fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.True(t, i.admits("n1"))
-		i.requireStreams()
+		assert.True(t, fc.admits("n1"))
+		fc.requireStreams()
 	})
 }
 
 // The node has lost nothing, so the rebalance need not prepare again.
 func TestANewNodesFirstBucketIsNotMistakenForARestart(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		creating, create := signal()
 		let, release := signal()
 		prepared, moving := 0, false
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
-			i.world.mu.Lock()
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
+			fc.world.mu.Lock()
 			moving = moving || op.What == "takeover"
 			if op.What == "prepare" && op.Node == "n1" && !moving {
 				prepared++
 			}
-			i.world.mu.Unlock()
+			fc.world.mu.Unlock()
 			if op.What != "create bucket" {
 				return nil
 			}
@@ -309,9 +309,9 @@ func TestANewNodesFirstBucketIsNotMistakenForARestart(t *testing.T) {
 				return context.Cause(ctx)
 			}
 		})
-		run := i.start()
+		run := fc.start()
 		<-creating
-		require.NoError(t, i.cluster.nodes.Workers.Start(t.Context(), "orders", []string{"n3"}))
+		require.NoError(t, fc.cluster.nodes.Workers.Start(t.Context(), "orders", []string{"n3"}))
 		synctest.Wait()
 		release()
 		report, err := run.Wait(t.Context())
@@ -323,20 +323,20 @@ func TestANewNodesFirstBucketIsNotMistakenForARestart(t *testing.T) {
 
 // The janitor may have repaired a restarted node before the event is published.
 func TestALateRestartEventDoesNotFailARebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		looking, look := signal()
 		let, release := signal()
 		moving, move := signal()
 		goOn, letMove := signal()
 		warmUps := 0
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			wait := goOn
-			i.world.mu.Lock()
+			fc.world.mu.Lock()
 			if op.What == "warm-up" && op.Node == "n1" {
 				warmUps++
 			}
 			second := op.What == "warm-up" && op.Node == "n1" && warmUps == 2 // the first is a part of the bucket's creation
-			i.world.mu.Unlock()
+			fc.world.mu.Unlock()
 			switch {
 			case second:
 				look()
@@ -353,11 +353,11 @@ func TestALateRestartEventDoesNotFailARebalance(t *testing.T) {
 				return context.Cause(ctx)
 			}
 		})
-		i.world.restart("n1")
+		fc.world.restart("n1")
 		<-looking
-		require.NoError(t, i.janitor().Problem())
-		require.True(t, i.admits("n1"))
-		run := i.start()
+		require.NoError(t, fc.janitor().Problem())
+		require.True(t, fc.admits("n1"))
+		run := fc.start()
 		<-moving
 		release()
 		synctest.Wait()
@@ -370,17 +370,17 @@ func TestALateRestartEventDoesNotFailARebalance(t *testing.T) {
 
 // There is no move to abort yet, so the node is just checked again.
 func TestARestartBeforeTheFirstMoveDoesNotFailTheRebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		preparing, release := i.holdAt("prepare")
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		preparing, release := fc.holdAt("prepare")
+		run := fc.start()
 		<-preparing
-		i.world.restart("n1")
+		fc.world.restart("n1")
 		synctest.Wait()
 		release()
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.True(t, i.admits("n1"))
+		assert.True(t, fc.admits("n1"))
 	})
 }
 
@@ -401,33 +401,33 @@ func TestAKillDuringATakeoverLeavesOneActiveWithAllSurvivingWrites(t *testing.T)
 		{"the new active, which has lost what the old one has too", false, 15, 100},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				before := i.chains()
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				before := fc.chains()
 				var vb uint16
 				killed := ""
-				i.once(func(op fakeOp) bool { return op.What == "takeover that has happened" }, func(_ context.Context, op fakeOp) error {
+				fc.once(func(op fakeOp) bool { return op.What == "takeover that has happened" }, func(_ context.Context, op fakeOp) error {
 					vb = op.VB
-					i.world.writeTo(op.Node, vb, 10)
+					fc.world.writeTo(op.Node, vb, 10)
 					killed = op.Node
 					if test.old {
 						killed = before[vb].Active()
 					}
-					i.world.kill(killed, map[uint16]uint64{vb: test.lost}, vb)
+					fc.world.kill(killed, map[uint16]uint64{vb: test.lost}, vb)
 					return errInjected
 				})
-				report, err := i.start().Wait(t.Context())
+				report, err := fc.start().Wait(t.Context())
 				require.NoError(t, err)
 				require.Error(t, report.Err)
 				require.NotEmpty(t, killed)
-				i.settle(killed)
-				require.NoError(t, i.janitor().Problem())
-				i.before[vb] = test.want
-				i.requireServed()
-				i.world.setGate(nil)
-				report, err = i.start().Wait(t.Context())
+				fc.settle(killed)
+				require.NoError(t, fc.janitor().Problem())
+				fc.before[vb] = test.want
+				fc.requireServed()
+				fc.world.setGate(nil)
+				report, err = fc.start().Wait(t.Context())
 				require.NoError(t, err)
 				require.NoError(t, report.Err, "the next one needs nobody's help")
-				i.requireServed()
+				fc.requireServed()
 			})
 		})
 	}
@@ -436,60 +436,60 @@ func TestAKillDuringATakeoverLeavesOneActiveWithAllSurvivingWrites(t *testing.T)
 // A replica comes back as an active, and a client deletes on it before it is admitted.
 func TestASecondActiveThatWasNeverAdmittedCausesNoConflict(t *testing.T) {
 	long.Only(t)
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		chain := i.chains()[0]
-		i.world.kill(chain[1], nil, 0)
-		i.world.writeTo(chain[0], 0, 10)
-		i.world.writeTo(chain[1], 0, 20)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		chain := fc.chains()[0]
+		fc.world.kill(chain[1], nil, 0)
+		fc.world.writeTo(chain[0], 0, 10)
+		fc.world.writeTo(chain[1], 0, 20)
 		require.NoError(t, after(t.Context(), time.Minute))
-		require.NoError(t, i.janitor().Problem())
-		i.before[0] += 10
-		i.requireServed()
-		i.requireStreams()
+		require.NoError(t, fc.janitor().Problem())
+		fc.before[0] += 10
+		fc.requireServed()
+		fc.requireStreams()
 	})
 }
 
 // Both actives have taken writes, so only the operator can choose.
 func TestTheCommandInAConflictsErrorResolvesIt(t *testing.T) {
 	long.Only(t)
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
-		i.world.mu.Lock()
-		second := i.world.nodes[m[0][1]].copies[0] // on a node that admits clients
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
+		fc.world.mu.Lock()
+		second := fc.world.nodes[m[0][1]].copies[0] // on a node that admits clients
 		second.state = mcbp.VBucketActive
-		i.world.branch(second)
-		i.world.mu.Unlock()
-		i.world.writeTo(m[0][0], 0, 10)
-		i.world.writeTo(m[0][1], 0, 20)
+		fc.world.branch(second)
+		fc.world.mu.Unlock()
+		fc.world.writeTo(m[0][0], 0, 10)
+		fc.world.writeTo(m[0][1], 0, 20)
 		require.NoError(t, after(t.Context(), time.Minute))
-		held := i.janitor().Buckets[0].Held[0]
+		held := fc.janitor().Buckets[0].Held[0]
 		var conflict *Conflict
 		require.ErrorAs(t, held, &conflict)
 		require.ErrorContains(t, held, ": shearpin promote "+conflict.Bucket+" 0 "+m[0][1]+", or shearpin promote "+conflict.Bucket+" 0 "+m[0][0])
-		require.NoError(t, i.cluster.Promote(t.Context(), conflict.Bucket, 0, m[0][0]))
+		require.NoError(t, fc.cluster.Promote(t.Context(), conflict.Bucket, 0, m[0][0]))
 		var none *NoConflictError
-		require.ErrorAs(t, i.cluster.Promote(t.Context(), conflict.Bucket, 0, m[0][0]), &none)
-		i.before[0] += 10
-		i.requireServed()
-		assert.Equal(t, mcbp.VBucketDead, i.world.nodes[m[0][1]].copies[0].state)
-		assert.Equal(t, uint64(120), i.world.nodes[m[0][1]].copies[0].high, "its data stays")
+		require.ErrorAs(t, fc.cluster.Promote(t.Context(), conflict.Bucket, 0, m[0][0]), &none)
+		fc.before[0] += 10
+		fc.requireServed()
+		assert.Equal(t, mcbp.VBucketDead, fc.world.nodes[m[0][1]].copies[0].state)
+		assert.Equal(t, uint64(120), fc.world.nodes[m[0][1]].copies[0].high, "its data stays")
 	})
 }
 
 // The copies are compared, an active is killed and comes back with less, and only then the streams are opened.
 func TestAKillJustBeforeStreamsOpenRollsNoReplicaBack(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		chain := i.chains()[0]
-		i.world.replications[chain[1]].set(0, "")
-		i.once(func(op fakeOp) bool { return op.What == "open" }, func(context.Context, fakeOp) error {
-			i.world.kill(chain[0], map[uint16]uint64{0: 5})
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		chain := fc.chains()[0]
+		fc.world.replications[chain[1]].set(0, "")
+		fc.once(func(op fakeOp) bool { return op.What == "open" }, func(context.Context, fakeOp) error {
+			fc.world.kill(chain[0], map[uint16]uint64{0: 5})
 			return nil
 		})
-		i.janitor()
-		i.settle(chain[0])
-		require.NoError(t, i.janitor().Problem())
-		i.requireServed()
-		i.requireStreams()
+		fc.janitor()
+		fc.settle(chain[0])
+		require.NoError(t, fc.janitor().Problem())
+		fc.requireServed()
+		fc.requireStreams()
 	})
 }
 
@@ -497,25 +497,25 @@ func TestAKillJustBeforeStreamsOpenRollsNoReplicaBack(t *testing.T) {
 // have them, and keep them.
 func TestAnActiveIsKilledAtAnyPoint(t *testing.T) {
 	killed := 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		var active string
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
-				if active = i.world.activeOf(op.VB); active != "" {
-					i.world.kill(active, map[uint16]uint64{op.VB: 5})
+				if active = fc.world.activeOf(op.VB); active != "" {
+					fc.world.kill(active, map[uint16]uint64{op.VB: 5})
 				}
 			}
 			return nil
 		})
-		_, err := i.start().Wait(t.Context())
+		_, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		if active != "" {
 			killed++
 		}
-		if slices.Contains(i.chains().Nodes(), active) {
-			i.settle(active)
+		if slices.Contains(fc.chains().Nodes(), active) {
+			fc.settle(active)
 		}
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 	assertOften(t, killed)
 }

@@ -167,8 +167,8 @@ func TestRule_conflict_does_not_move(t *testing.T) {
 }
 
 // janitorReasons starts recording why the janitor runs. The result returns the reasons since its last call.
-func (i *interrupted) janitorReasons() func() []string {
-	events := i.cluster.Events().Subscribe(1000)
+func (fc *fakeCluster) janitorReasons() func() []string {
+	events := fc.cluster.Events().Subscribe(1000)
 	return func() (reasons []string) {
 		synctest.Wait()
 		for {
@@ -186,16 +186,16 @@ func (i *interrupted) janitorReasons() func() []string {
 
 func TestRule_runs_after_a_failure(t *testing.T) {
 	for name, test := range map[string]struct {
-		end  func(t *testing.T, i *interrupted, run *Run)
+		end  func(t *testing.T, fc *fakeCluster, run *Run)
 		want string
 	}{
-		"failed":  {func(*testing.T, *interrupted, *Run) {}, "rebalance failed"},
-		"stopped": {func(t *testing.T, _ *interrupted, run *Run) { require.NoError(t, run.Stop(t.Context())) }, "rebalance stopped"},
+		"failed":  {func(*testing.T, *fakeCluster, *Run) {}, "rebalance failed"},
+		"stopped": {func(t *testing.T, _ *fakeCluster, run *Run) { require.NoError(t, run.Stop(t.Context())) }, "rebalance stopped"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 				reached, release := make(chan struct{}, 100), make(chan struct{})
-				i.world.setGate(func(ctx context.Context, op fakeOp) error {
+				fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 					if op.What != "takeover" {
 						return nil
 					}
@@ -207,14 +207,14 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 						return ctx.Err()
 					}
 				})
-				reasons := i.janitorReasons()
-				run := i.start()
+				reasons := fc.janitorReasons()
+				run := fc.start()
 				<-reached
 				assert.Equal(t, []string{"rebalance"}, reasons(), "before the moves, and not while they run")
 				ended := make(chan struct{})
 				go func() {
 					defer close(ended)
-					test.end(t, i, run)
+					test.end(t, fc, run)
 				}()
 				synctest.Wait()
 				close(release)
@@ -223,40 +223,40 @@ func TestRule_runs_after_a_failure(t *testing.T) {
 				require.NoError(t, err)
 				require.NoError(t, after(t.Context(), time.Minute))
 				assert.Equal(t, []string{test.want}, reasons())
-				i.requireRecovery()
+				fc.requireRecovery()
 			})
 		})
 	}
 }
 
 func TestRule_runs_by_time(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.runJanitorEvery(time.Minute)
-		reasons := i.janitorReasons()
-		m := i.chains()
-		i.damage(m[0].Active(), 0, mcbp.VBucketDead)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.runJanitorEvery(time.Minute)
+		reasons := fc.janitorReasons()
+		m := fc.chains()
+		fc.damage(m[0].Active(), 0, mcbp.VBucketDead)
 		require.NoError(t, after(t.Context(), 2*time.Minute+time.Second))
 		assert.Equal(t, []string{janitor.ReasonPeriodic, janitor.ReasonPeriodic}, reasons())
-		i.world.mu.Lock()
-		defer i.world.mu.Unlock()
-		assert.Equal(t, isActive, i.world.nodes[m[0].Active()].copies[0].state)
+		fc.world.mu.Lock()
+		defer fc.world.mu.Unlock()
+		assert.Equal(t, isActive, fc.world.nodes[m[0].Active()].copies[0].state)
 	})
 }
 
 // On every node: streams, then states, then deletions.
 func TestOrder_streams_states_deletions(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		for vb, chain := range i.chains() {
-			active := i.world.nodes[chain.Active()].copies[uint16(vb)]
-			i.damage(chain.Active(), uint16(vb), mcbp.VBucketDead)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		for vb, chain := range fc.chains() {
+			active := fc.world.nodes[chain.Active()].copies[uint16(vb)]
+			fc.damage(chain.Active(), uint16(vb), mcbp.VBucketDead)
 			stray := lists.Exclude(vbmap.Chain{"n0", "n1", "n2"}, chain...)[0]
-			i.world.mu.Lock()
-			i.world.nodes[stray].copies[uint16(vb)] = &fakeCopy{state: isReplica, high: active.high, log: active.log}
-			i.world.mu.Unlock()
-			i.world.replications[stray].set(uint16(vb), chain.Active())
+			fc.world.mu.Lock()
+			fc.world.nodes[stray].copies[uint16(vb)] = &fakeCopy{state: isReplica, high: active.high, log: active.log}
+			fc.world.mu.Unlock()
+			fc.world.replications[stray].set(uint16(vb), chain.Active())
 		}
-		done := i.journal()
-		require.NoError(t, i.janitor().Problem())
+		done := fc.journal()
+		require.NoError(t, fc.janitor().Problem())
 		stages := map[string]int{"close": 1, "state active": 2, "delete": 3, "open": 4}
 		reached, seen := map[string]map[uint16]int{}, map[int]int{}
 		for _, node := range []string{"n0", "n1", "n2"} {
@@ -428,20 +428,20 @@ func TestRule_an_active_that_goes_on_is_not_behind(t *testing.T) {
 
 // A node that does not answer holds up only the vbuckets that depend on it.
 func TestRule_repairs_what_it_can(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
 		silent := m[0].Active()
 		for vb, chain := range m {
-			i.world.replications[chain[1]].set(uint16(vb), "")
+			fc.world.replications[chain[1]].set(uint16(vb), "")
 		}
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node == silent {
 				<-ctx.Done()
 				return context.Cause(ctx)
 			}
 			return nil
 		})
-		report := i.janitor()
+		report := fc.janitor()
 		require.Error(t, report.Problem())
 		for vb, chain := range m {
 			held := report.Buckets[0].Held[uint16(vb)]
@@ -451,64 +451,64 @@ func TestRule_repairs_what_it_can(t *testing.T) {
 				assert.Equal(t, []string{silent}, waiting.Nodes)
 			} else {
 				require.NoError(t, held)
-				assert.Equal(t, chain.Active(), i.world.replications[chain[1]].stream(uint16(vb)))
+				assert.Equal(t, chain.Active(), fc.world.replications[chain[1]].stream(uint16(vb)))
 			}
 		}
-		i.world.setGate(nil)
-		require.NoError(t, i.janitor().Problem())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.janitor().Problem())
 	})
 }
 
 // A takeover that cannot be fenced makes its vbucket unknown: nobody touches it.
 func TestRule_unfenced_is_unknown(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
 		node := m[0][1]
-		i.damage(m[0].Active(), 0, mcbp.VBucketDead)
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.damage(m[0].Active(), 0, mcbp.VBucketDead)
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "prepare" && op.Node == node {
 				return &dcp.UnfencedError{VBs: []uint16{0}, Err: errInjected}
 			}
 			return nil
 		})
-		report := i.janitor()
+		report := fc.janitor()
 		var unknown *UnknownVBucket
 		require.ErrorAs(t, report.Buckets[0].Held[0], &unknown)
 		assert.Equal(t, []string{node}, unknown.Nodes)
-		i.world.setGate(nil)
-		require.NoError(t, i.janitor().Problem())
-		assert.Equal(t, i.before, i.world.data())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.janitor().Problem())
+		assert.Equal(t, fc.before, fc.world.data())
 	})
 }
 
 // A lost replication is a reason for the janitor; many at once are one.
 func TestRule_runs_after_a_lost_link(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		runs := i.cluster.JanitorRuns()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		runs := fc.cluster.JanitorRuns()
 		for _, consumer := range []string{"n1", "n2"} {
-			i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
 				Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: consumer}, Reason: errInjected,
 			})
 		}
 		require.NoError(t, after(t.Context(), 2*time.Second))
 		synctest.Wait()
-		assert.Equal(t, runs+1, i.cluster.JanitorRuns())
+		assert.Equal(t, runs+1, fc.cluster.JanitorRuns())
 	})
 }
 
 // Differs: where the first phase fails, the second does not happen; elsewhere it does.
 func TestOrder_opens_after_first_phase(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
 		broken := m[0].Active()
-		i.damage(broken, 0, mcbp.VBucketDead)
+		fc.damage(broken, 0, mcbp.VBucketDead)
 		for vb, chain := range m {
-			i.world.replications[chain[1]].set(uint16(vb), "")
+			fc.world.replications[chain[1]].set(uint16(vb), "")
 		}
 		var opened []uint16
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
-			i.world.mu.Lock()
-			defer i.world.mu.Unlock()
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
+			fc.world.mu.Lock()
+			defer fc.world.mu.Unlock()
 			switch {
 			case op.Node == broken && op.What == "state active":
 				return errInjected
@@ -517,7 +517,7 @@ func TestOrder_opens_after_first_phase(t *testing.T) {
 			}
 			return nil
 		})
-		report := i.janitor()
+		report := fc.janitor()
 		require.ErrorContains(t, report.Problem(), errInjected.Error())
 		assert.NotEmpty(t, opened)
 		for _, vb := range opened {

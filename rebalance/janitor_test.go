@@ -21,9 +21,9 @@ import (
 )
 
 func TestTheJanitorLeavesAHealthyBucketAlone(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		ops := i.journal()
-		report := i.janitor()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		ops := fc.journal()
+		report := fc.janitor()
 		require.NoError(t, report.Problem())
 		assert.Zero(t, report.Fixes())
 		done := countByKind(ops())
@@ -35,36 +35,36 @@ func TestTheJanitorLeavesAHealthyBucketAlone(t *testing.T) {
 
 // It takes no epoch and writes nothing.
 func TestAPeriodicRunWithNothingToRepairOnlyReads(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
-		i.runJanitorEvery(time.Minute)
-		before, err := i.cluster.buckets.Get(t.Context(), "orders")
+		fc.runJanitorEvery(time.Minute)
+		before, err := fc.cluster.buckets.Get(t.Context(), "orders")
 		require.NoError(t, err)
-		ops := i.journal()
-		runs := i.cluster.JanitorRuns()
+		ops := fc.journal()
+		runs := fc.cluster.JanitorRuns()
 		require.NoError(t, after(t.Context(), time.Minute+time.Second))
 		synctest.Wait()
-		assert.Equal(t, runs+1, i.cluster.JanitorRuns())
+		assert.Equal(t, runs+1, fc.cluster.JanitorRuns())
 		assert.Equal(t, map[string]int{"query": 3}, countByKind(ops()))
-		after, err := i.cluster.buckets.Get(t.Context(), "orders")
+		after, err := fc.cluster.buckets.Get(t.Context(), "orders")
 		require.NoError(t, err)
 		assert.Equal(t, before, after)
 	})
 }
 
 func TestTheJanitorRepairsInTwoPhases(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m := i.chains()
-		i.damage(m[0].Active(), 0, mcbp.VBucketDead)
-		i.damage(m[1][1], 1, mcbp.VBucketMissing)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m := fc.chains()
+		fc.damage(m[0].Active(), 0, mcbp.VBucketDead)
+		fc.damage(m[1][1], 1, mcbp.VBucketMissing)
 		stray := lists.Exclude(vbmap.Chain{"n0", "n1", "n2"}, m[2]...)[0]
-		active := i.world.nodes[m[2].Active()].copies[2]
-		i.world.nodes[stray].copies[2] = &fakeCopy{state: mcbp.VBucketReplica, high: active.high, log: active.log}
-		i.world.replications[m[3][1]].set(3, "") // a stream is lost
-		i.world.replications[m[1][1]].set(1, "")
+		active := fc.world.nodes[m[2].Active()].copies[2]
+		fc.world.nodes[stray].copies[2] = &fakeCopy{state: mcbp.VBucketReplica, high: active.high, log: active.log}
+		fc.world.replications[m[3][1]].set(3, "") // a stream is lost
+		fc.world.replications[m[1][1]].set(1, "")
 
-		ops := i.journal()
-		report := i.janitor()
+		ops := fc.journal()
+		report := fc.janitor()
 		require.NoError(t, report.Problem())
 		b := report.Buckets[0]
 		assert.Equal(t, 2, b.States)
@@ -82,18 +82,18 @@ func TestTheJanitorRepairsInTwoPhases(t *testing.T) {
 			}
 		}
 		assert.Less(t, lastState, firstOpen, "no stream opens before every state is set: %v", ops())
-		assert.Equal(t, m, i.chains())
-		assert.Equal(t, i.before, i.world.data())
-		assert.Zero(t, i.janitor().Fixes(), "once is enough")
+		assert.Equal(t, m, fc.chains())
+		assert.Equal(t, fc.before, fc.world.data())
+		assert.Zero(t, fc.janitor().Fixes(), "once is enough")
 	})
 }
 
 // The janitor must wait as long as fencing may take, or it would not learn which takeover is still open.
 func TestAPreparationWaitsForItsFences(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.damage(i.chains()[0].Active(), 0, mcbp.VBucketDead)
-		node := i.chains()[0][1]
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.damage(fc.chains()[0].Active(), 0, mcbp.VBucketDead)
+		node := fc.chains()[0][1]
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "prepare" || op.Node != node {
 				return nil
 			}
@@ -102,13 +102,13 @@ func TestAPreparationWaitsForItsFences(t *testing.T) {
 			}
 			return &dcp.UnfencedError{VBs: []uint16{0}, Err: errInjected}
 		})
-		report := i.janitor()
+		report := fc.janitor()
 		var unknown *UnknownVBucket
 		require.ErrorAs(t, report.Buckets[0].Held[0], &unknown)
 		assert.Equal(t, []string{node}, unknown.Nodes)
 		assert.ErrorContains(t, report.Problem(), "node "+node+": ")
-		i.world.setGate(nil)
-		require.NoError(t, i.janitor().Problem())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.janitor().Problem())
 	})
 }
 
@@ -123,14 +123,14 @@ func admittedNodes(ops []fakeOp) (nodes []string) {
 }
 
 func TestThePeriodicJanitorEnablesTrafficThatWasDisabled(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.janitor()
-		i.world.mu.Lock()
-		i.world.nodes["n1"].admits = false
-		i.world.mu.Unlock()
-		ops := i.journal()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.janitor()
+		fc.world.mu.Lock()
+		fc.world.nodes["n1"].admits = false
+		fc.world.mu.Unlock()
+		ops := fc.journal()
 		for range 2 {
-			report, err := i.cluster.janitor.Run(t.Context(), janitor.Request{Reason: janitor.ReasonPeriodic})
+			report, err := fc.cluster.janitor.Run(t.Context(), janitor.Request{Reason: janitor.ReasonPeriodic})
 			require.NoError(t, err)
 			require.NoError(t, report.Problem())
 			assert.Equal(t, []string{"n1"}, admittedNodes(ops()))
@@ -140,60 +140,60 @@ func TestThePeriodicJanitorEnablesTrafficThatWasDisabled(t *testing.T) {
 
 // A recreated copy is empty, so its consumers would roll back to nothing.
 func TestStreamsFromALostCopyAreClosedBeforeItIsRecreated(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.mu.Lock()
-		lost := i.world.nodes["n0"].copies
-		i.world.nodes["n0"].copies = map[uint16]*fakeCopy{}
-		i.world.mu.Unlock()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.mu.Lock()
+		lost := fc.world.nodes["n0"].copies
+		fc.world.nodes["n0"].copies = map[uint16]*fakeCopy{}
+		fc.world.mu.Unlock()
 		require.NotEmpty(t, lost)
 		var made atomic.Int32
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Node != "n0" || !strings.HasPrefix(op.What, "state") {
 				return nil
 			}
 			made.Add(1)
-			for node, r := range i.world.replications {
+			for node, r := range fc.world.replications {
 				assert.NotEqual(t, "n0", r.stream(op.VB), "vb %d on %s", op.VB, node)
 			}
 			return nil
 		})
-		require.NoError(t, i.janitor().Problem())
+		require.NoError(t, fc.janitor().Problem())
 		assert.EqualValues(t, len(lost), made.Load())
-		assert.Equal(t, i.before, i.world.data())
+		assert.Equal(t, fc.before, fc.world.data())
 	})
 }
 
 func TestALostCopyIsNotRecreatedIfItsStreamsCannotBeClosed(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.mu.Lock()
-		i.world.nodes["n0"].copies = map[uint16]*fakeCopy{}
-		i.world.mu.Unlock()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].copies = map[uint16]*fakeCopy{}
+		fc.world.mu.Unlock()
 		var refused atomic.Int32
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Node == "n1" && strings.HasPrefix(op.What, "close") {
 				refused.Add(1)
 				return context.DeadlineExceeded
 			}
 			if op.Node == "n0" && strings.HasPrefix(op.What, "state") {
-				assert.NotEqual(t, "n0", i.world.replications["n1"].stream(op.VB), "vb %d", op.VB)
+				assert.NotEqual(t, "n0", fc.world.replications["n1"].stream(op.VB), "vb %d", op.VB)
 			}
 			return nil
 		})
-		require.Error(t, i.janitor().Problem())
+		require.Error(t, fc.janitor().Problem())
 		require.NotZero(t, refused.Load())
-		i.world.setGate(nil)
-		require.NoError(t, i.janitor().Problem())
-		assert.Equal(t, i.before, i.world.data())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.janitor().Problem())
+		assert.Equal(t, fc.before, fc.world.data())
 	})
 }
 
 // A failover cancels the janitor. The status must not list the cancelled requests as problems.
 func TestACancelledJanitorRunReportsNoProblems(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.janitor()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.janitor()
 		asked, promoting, looked := make(chan struct{}), make(chan struct{}), make(chan struct{})
 		ask, promote := sync.OnceFunc(func() { close(asked) }), sync.OnceFunc(func() { close(promoting) })
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node == "n0" {
 				ask()
 				<-ctx.Done()
@@ -207,11 +207,11 @@ func TestACancelledJanitorRunReportsNoProblems(t *testing.T) {
 		})
 		var others sync.WaitGroup
 		defer others.Wait()
-		others.Go(func() { _, _ = i.cluster.Janitor(context.WithoutCancel(t.Context())) })
+		others.Go(func() { _, _ = fc.cluster.Janitor(context.WithoutCancel(t.Context())) })
 		<-asked
-		others.Go(func() { i.failOver(failoverOf("n0")) })
+		others.Go(func() { fc.failOver(failoverOf("n0")) })
 		<-promoting
-		status, err := i.cluster.Status(t.Context())
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Empty(t, status.Buckets[0].Problems)
 		assert.Empty(t, status.Buckets[0].Held)
@@ -221,9 +221,9 @@ func TestACancelledJanitorRunReportsNoProblems(t *testing.T) {
 
 // However many ticks and crashes arrive while the janitor is busy, it runs only once more.
 func TestHistory_27_QueuedTicksAndCrashesCauseOnlyOneJanitorRun(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		release := make(chan struct{})
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			select {
 			case <-release:
 				return nil
@@ -231,23 +231,23 @@ func TestHistory_27_QueuedTicksAndCrashesCauseOnlyOneJanitorRun(t *testing.T) {
 				return ctx.Err()
 			}
 		})
-		reasons := i.janitorReasons()
+		reasons := fc.janitorReasons()
 		cleaned := make(chan struct{})
 		go func() {
 			defer close(cleaned)
-			_, _ = i.cluster.Janitor(context.Background())
+			_, _ = fc.cluster.Janitor(context.Background())
 		}()
 		synctest.Wait()
-		usual := i.cluster.settings.Load()
+		usual := fc.cluster.settings.Load()
 		often := *usual
 		often.JanitorInterval = time.Millisecond
-		i.cluster.settings.Store(&often)
-		require.NoError(t, i.cluster.control.SettingsChanged(t.Context()))
+		fc.cluster.settings.Store(&often)
+		require.NoError(t, fc.cluster.control.SettingsChanged(t.Context()))
 		require.NoError(t, after(t.Context(), 100*time.Millisecond))
-		i.cluster.settings.Store(usual)
-		require.NoError(t, i.cluster.control.SettingsChanged(t.Context()))
+		fc.cluster.settings.Store(usual)
+		require.NoError(t, fc.cluster.control.SettingsChanged(t.Context()))
 		for range 100 {
-			i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: errInjected})
+			fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{Link: dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, Reason: errInjected})
 		}
 		require.NoError(t, after(t.Context(), time.Second))
 		close(release)

@@ -21,16 +21,16 @@ import (
 )
 
 func TestAReplacedManagerStopsAndSaysWhy(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		select {
-		case <-i.cluster.Done():
+		case <-fc.cluster.Done():
 			require.Fail(t, "it has ended")
 		default:
 		}
 		replaced := &ReplacedError{Node: "n1"}
-		i.cluster.agentChanged(remote.Peer{Node: "n1", State: remote.Refused, Err: replaced})
-		<-i.cluster.Done()
-		assert.Equal(t, replaced, i.cluster.Err())
+		fc.cluster.agentChanged(remote.Peer{Node: "n1", State: remote.Refused, Err: replaced})
+		<-fc.cluster.Done()
+		assert.Equal(t, replaced, fc.cluster.Err())
 	})
 }
 
@@ -70,13 +70,13 @@ func TestAReplacedManagerStaysReplaced(t *testing.T) {
 }
 
 func TestAManagerStopsIfItIsReplacedWhileItStarts(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		l := &nodes.Leadership{}
 		l.Lost(&ReplacedError{Node: "n1"})
 		l.Lost(&ReplacedError{Node: "n2"})
-		l.SetRoot(i.cluster.root)
-		<-i.cluster.Done()
-		assert.Equal(t, &ReplacedError{Node: "n1"}, i.cluster.Err())
+		l.SetRoot(fc.cluster.root)
+		<-fc.cluster.Done()
+		assert.Equal(t, &ReplacedError{Node: "n1"}, fc.cluster.Err())
 	})
 }
 

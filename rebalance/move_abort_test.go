@@ -17,7 +17,7 @@ import (
 
 // aborting is a rebalance in which one move is aborted when a chosen operation reaches the gate.
 type aborting struct {
-	*interrupted
+	*fakeCluster
 	run *Run
 	vb  uint16
 	// answer is what AbortMove returned.
@@ -25,16 +25,16 @@ type aborting struct {
 }
 
 // abortAt starts a rebalance, and aborts the move of the first operation for which at returns true.
-func (i *interrupted) abortAt(at func(op fakeOp) bool, then func(ctx context.Context, op fakeOp) error) *aborting {
-	a := &aborting{interrupted: i, run: (*Run)(i.cluster.control.NewRun()), answer: make(chan error, 1)}
+func (fc *fakeCluster) abortAt(at func(op fakeOp) bool, then func(ctx context.Context, op fakeOp) error) *aborting {
+	a := &aborting{fakeCluster: fc, run: (*Run)(fc.cluster.control.NewRun()), answer: make(chan error, 1)}
 	chosen := false
-	i.world.setGate(func(ctx context.Context, op fakeOp) error {
-		i.world.mu.Lock()
+	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.mu.Lock()
 		now := !chosen && at(op)
 		if now {
 			chosen, a.vb = true, op.VB
 		}
-		i.world.mu.Unlock()
+		fc.world.mu.Unlock()
 		if now {
 			go func() { a.answer <- a.run.AbortMove(context.Background(), "orders", op.VB) }()
 		}
@@ -43,7 +43,7 @@ func (i *interrupted) abortAt(at func(op fakeOp) bool, then func(ctx context.Con
 		}
 		return nil
 	})
-	require.NoError(i.t, i.cluster.control.Start(i.t.Context(), a.run.is(), rebalancer.Order{Request: request}))
+	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), a.run.is(), rebalancer.Order{Request: request}))
 	return a
 }
 
@@ -55,27 +55,27 @@ func (a *aborting) wait() *Report {
 }
 
 // requireUnmoved checks that a vbucket has its old chain, states, topology and streams.
-func (i *interrupted) requireUnmoved(vb uint16, chain []string) {
-	i.t.Helper()
-	require.Equal(i.t, chain, []string(i.chains()[vb]))
-	i.world.mu.Lock()
-	defer i.world.mu.Unlock()
-	for node, n := range i.world.nodes {
+func (fc *fakeCluster) requireUnmoved(vb uint16, chain []string) {
+	fc.t.Helper()
+	require.Equal(fc.t, chain, []string(fc.chains()[vb]))
+	fc.world.mu.Lock()
+	defer fc.world.mu.Unlock()
+	for node, n := range fc.world.nodes {
 		c := n.copies[vb]
 		stream := ""
-		if r := i.world.replications[node]; r != nil {
+		if r := fc.world.replications[node]; r != nil {
 			stream = r.stream(vb)
 		}
 		switch slices.Index(chain, node) {
 		case 0:
-			require.Equal(i.t, mcbp.VBucketActive, c.state, "on %s", node)
-			require.Equal(i.t, [][]string{chain}, c.topology, "on %s", node)
-			require.Empty(i.t, stream)
+			require.Equal(fc.t, mcbp.VBucketActive, c.state, "on %s", node)
+			require.Equal(fc.t, [][]string{chain}, c.topology, "on %s", node)
+			require.Empty(fc.t, stream)
 		case -1:
-			require.Empty(i.t, stream, "%s still gets what it does not need", node)
+			require.Empty(fc.t, stream, "%s still gets what it does not need", node)
 		default:
-			require.Equal(i.t, mcbp.VBucketReplica, c.state, "on %s", node)
-			require.Equal(i.t, chain[0], stream, "on %s", node)
+			require.Equal(fc.t, mcbp.VBucketReplica, c.state, "on %s", node)
+			require.Equal(fc.t, chain[0], stream, "on %s", node)
 		}
 	}
 }
@@ -84,10 +84,10 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 	long.Only(t)
 	for _, what := range []string{"open", "estimate", "persistence", "state active"} {
 		t.Run(what, func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				before := i.chains()
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				before := fc.chains()
 				moving := false
-				a := i.abortAt(func(op fakeOp) bool {
+				a := fc.abortAt(func(op fakeOp) bool {
 					// The janitor's own operations come before the first estimate.
 					moving = moving || op.What == "estimate"
 					return moving && op.What == what
@@ -95,7 +95,7 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 				report := a.wait()
 				require.NoError(t, <-a.answer)
 				chain := []string(before[a.vb])
-				i.requireUnmoved(a.vb, chain)
+				fc.requireUnmoved(a.vb, chain)
 				assert.Equal(t, Partial, report.Outcome)
 				assert.Equal(t, []uint16{a.vb}, report.Buckets[0].Aborted)
 				assert.Equal(t, report.MovesPlanned-1, report.Moves, "the others went on")
@@ -103,18 +103,18 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 				var aborted *MovesAborted
 				require.ErrorAs(t, report.Err, &aborted)
 				assert.Equal(t, map[string][]uint16{"orders": {a.vb}}, aborted.ByBucket)
-				assert.Nil(t, i.doc().Target)
+				assert.Nil(t, fc.doc().Target)
 				assert.Contains(t, report.Message, "aborted on request")
 
-				i.world.setGate(nil)
+				fc.world.setGate(nil)
 				actortest.Elapse(time.Minute)
-				i.world.mu.Lock()
-				for node, n := range i.world.nodes {
+				fc.world.mu.Lock()
+				for node, n := range fc.world.nodes {
 					_, has := n.copies[a.vb]
 					assert.Equal(t, slices.Contains(chain, node), has, "the janitor clears %s up", node)
 				}
-				i.world.mu.Unlock()
-				i.requireRecovery()
+				fc.world.mu.Unlock()
+				fc.requireRecovery()
 			})
 		})
 	}
@@ -122,29 +122,29 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 
 // A node that was to leave stays a server of the bucket as long as it holds what was not moved.
 func TestANodeThatStillHoldsAnAbortedVBucketStays(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		before := i.chains()
-		a := i.abortAt(func(op fakeOp) bool { return op.What == "estimate" && before[op.VB].Contains("n0") },
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		before := fc.chains()
+		a := fc.abortAt(func(op fakeOp) bool { return op.What == "estimate" && before[op.VB].Contains("n0") },
 			func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Second) })
 		report := a.wait()
 		require.NoError(t, <-a.answer)
 		assert.Equal(t, Partial, report.Outcome)
-		assert.Contains(t, i.doc().Servers, "n0")
-		i.requireUnmoved(a.vb, before[a.vb])
-		janitor, err := i.cluster.Janitor(t.Context())
+		assert.Contains(t, fc.doc().Servers, "n0")
+		fc.requireUnmoved(a.vb, before[a.vb])
+		janitor, err := fc.cluster.Janitor(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, janitor.Problem())
-		i.world.mu.Lock()
-		assert.Len(t, i.world.nodes["n0"].copies, 1, "all else has left it")
-		i.world.mu.Unlock()
-		i.requireRecovery()
-		assert.NotContains(t, i.doc().Servers, "n0")
+		fc.world.mu.Lock()
+		assert.Len(t, fc.world.nodes["n0"].copies, 1, "all else has left it")
+		fc.world.mu.Unlock()
+		fc.requireRecovery()
+		assert.NotContains(t, fc.doc().Servers, "n0")
 	})
 }
 
 func TestAnAbortIsRefusedOnceTheSwitchHasBegun(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		a := i.abortAt(func(op fakeOp) bool { return op.What == "takeover" },
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		a := fc.abortAt(func(op fakeOp) bool { return op.What == "takeover" },
 			func(ctx context.Context, op fakeOp) error {
 				if op.What == "takeover" {
 					return after(ctx, time.Second)
@@ -162,9 +162,9 @@ func TestAnAbortIsRefusedOnceTheSwitchHasBegun(t *testing.T) {
 }
 
 func TestAnAbortOfAVBucketThatIsNotMovingIsRefused(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.slowDown()
+		run := fc.start()
 		require.ErrorIs(t, run.AbortMove(t.Context(), "orders", 0), ErrNotMoving, "its bucket is being prepared")
 		actortest.Elapse(1500 * time.Millisecond)
 		for _, asked := range []struct {
@@ -184,13 +184,13 @@ func TestAnAbortOfAVBucketThatIsNotMovingIsRefused(t *testing.T) {
 }
 
 func TestAMoveThatIsAbortedEarlyNeverBegins(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		plan := i.plan().Buckets[0]
-		i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		plan := fc.plan().Buckets[0]
+		fc.slowDown()
+		run := fc.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
-		before := i.chains()
+		before := fc.chains()
 		vb := plan.Moves[0].VB
 		require.NoError(t, run.AbortMove(t.Context(), "orders", vb))
 		require.NoError(t, run.AbortMove(t.Context(), "orders", vb), "once more")
@@ -199,19 +199,19 @@ func TestAMoveThatIsAbortedEarlyNeverBegins(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, Partial, report.Outcome)
 		assert.Equal(t, []uint16{vb}, report.Buckets[0].Aborted)
-		i.requireUnmoved(vb, before[vb])
-		i.requireRecovery()
+		fc.requireUnmoved(vb, before[vb])
+		fc.requireRecovery()
 	})
 }
 
 func TestAbortingAllMovesLeavesTheMapUnchanged(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		plan := i.plan().Buckets[0]
-		i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		plan := fc.plan().Buckets[0]
+		fc.slowDown()
+		run := fc.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
-		before := i.chains()
+		before := fc.chains()
 		for _, move := range plan.Moves {
 			require.NoError(t, run.AbortMove(t.Context(), "orders", move.VB))
 		}
@@ -219,15 +219,15 @@ func TestAbortingAllMovesLeavesTheMapUnchanged(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, Partial, report.Outcome)
 		assert.Zero(t, report.Moves)
-		assert.Equal(t, before, i.chains())
-		i.requireRecovery()
+		assert.Equal(t, before, fc.chains())
+		fc.requireRecovery()
 	})
 }
 
 // If undoing the move fails, so does the rebalance: the vbucket may be in a state that only the janitor can repair.
 func TestAnAbortThatFailsEndsTheRebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		a := i.abortAt(func(op fakeOp) bool { return op.What == "estimate" }, func(ctx context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		a := fc.abortAt(func(op fakeOp) bool { return op.What == "estimate" }, func(ctx context.Context, op fakeOp) error {
 			if op.What == "close" {
 				return errInjected
 			}
@@ -237,16 +237,16 @@ func TestAnAbortThatFailsEndsTheRebalance(t *testing.T) {
 		require.ErrorIs(t, <-a.answer, ErrNotRunning)
 		assert.Equal(t, Failed, report.Outcome)
 		assert.Contains(t, report.Cause[len(report.Cause)-1], errInjected.Error())
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 // An abort is always answered, and the answer matches what happens to the move.
 func TestAMoveThatIsAbortedAtAnyPoint(t *testing.T) {
 	aborted, refused := 0, 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		before := i.chains()
-		a := i.abortAt(func(op fakeOp) bool { return op.Number == at }, func(ctx context.Context, op fakeOp) error {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		before := fc.chains()
+		a := fc.abortAt(func(op fakeOp) bool { return op.Number == at }, func(ctx context.Context, op fakeOp) error {
 			return after(ctx, time.Millisecond)
 		})
 		report := a.wait()
@@ -258,21 +258,21 @@ func TestAMoveThatIsAbortedAtAnyPoint(t *testing.T) {
 			select {
 			case err = <-a.answer:
 			default:
-				i.world.mu.Lock()
-				require.LessOrEqual(t, i.world.number, at, "nobody was asked")
-				i.world.mu.Unlock()
+				fc.world.mu.Lock()
+				require.LessOrEqual(t, fc.world.number, at, "nobody was asked")
+				fc.world.mu.Unlock()
 				err = ErrNotRunning
 			}
 		}
 		if err == nil {
 			aborted++
 			require.Equal(t, Partial, report.Outcome)
-			i.requireUnmoved(a.vb, before[a.vb])
+			fc.requireUnmoved(a.vb, before[a.vb])
 		} else {
 			refused++
 			require.Equal(t, Complete, report.Outcome, "an abort that is refused disturbs nothing: %v", err)
 		}
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 	assertOften(t, aborted)
 	assertOften(t, refused)

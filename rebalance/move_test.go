@@ -153,26 +153,26 @@ func TestTheNewActiveGetsItsTopologyBeforeTheMapChanges(t *testing.T) {
 func TestVerificationFindsACorruptCopyBeforeTheTakeover(t *testing.T) {
 	for _, verification := range []Verification{VerifyNothing, VerifySeqnos, VerifyData} {
 		t.Run(string(verification), func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				i.cluster.settings.Load().Verify = verification
-				before := i.chains()
-				moves := i.plan().Buckets[0].Moves
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				fc.cluster.settings.Load().Verify = verification
+				before := fc.chains()
+				moves := fc.plan().Buckets[0].Moves
 				vb := moves[slices.IndexFunc(moves, func(m PlannedMove) bool { return m.New.Contains("n3") })].VB
 				wrong := false
-				i.world.setGate(func(_ context.Context, op fakeOp) error {
-					i.world.mu.Lock()
-					defer i.world.mu.Unlock()
+				fc.world.setGate(func(_ context.Context, op fakeOp) error {
+					fc.world.mu.Lock()
+					defer fc.world.mu.Unlock()
 					if op.What == "estimate" && op.VB == vb && !wrong {
 						wrong = true
-						i.world.nodes["n3"].copies[op.VB].wrong = true
+						fc.world.nodes["n3"].copies[op.VB].wrong = true
 					}
 					return nil
 				})
-				report, err := i.start().Wait(t.Context())
+				report, err := fc.start().Wait(t.Context())
 				require.NoError(t, err)
-				i.world.mu.Lock()
+				fc.world.mu.Lock()
 				require.True(t, wrong)
-				i.world.mu.Unlock()
+				fc.world.mu.Unlock()
 				if verification != VerifyData {
 					assert.Equal(t, Complete, report.Outcome, "seqnos are equal")
 					return
@@ -182,7 +182,7 @@ func TestVerificationFindsACorruptCopyBeforeTheTakeover(t *testing.T) {
 				require.ErrorAs(t, report.Err, &found)
 				assert.Equal(t, vb, found.VB)
 				assert.Equal(t, "n3", found.Copied)
-				assert.Equal(t, before[found.VB], i.chains()[found.VB], "it was not switched")
+				assert.Equal(t, before[found.VB], fc.chains()[found.VB], "it was not switched")
 			})
 		})
 	}
@@ -192,21 +192,21 @@ func TestVerificationFindsACorruptCopyBeforeTheTakeover(t *testing.T) {
 func TestARebalanceThatVerifiesCompletes(t *testing.T) {
 	for verification, asked := range map[Verification]bool{VerifyNothing: false, VerifySeqnos: false, VerifyData: true} {
 		t.Run(string(verification), func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				i.cluster.settings.Load().Verify = verification
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				fc.cluster.settings.Load().Verify = verification
 				digests := false
-				i.world.setGate(func(_ context.Context, op fakeOp) error {
-					i.world.mu.Lock()
-					defer i.world.mu.Unlock()
+				fc.world.setGate(func(_ context.Context, op fakeOp) error {
+					fc.world.mu.Lock()
+					defer fc.world.mu.Unlock()
 					digests = digests || op.What == "digest"
 					return nil
 				})
-				report, err := i.start().Wait(t.Context())
+				report, err := fc.start().Wait(t.Context())
 				require.NoError(t, err)
 				require.NoError(t, report.Err)
-				assert.Equal(t, i.before, i.world.data())
-				i.world.mu.Lock()
-				defer i.world.mu.Unlock()
+				assert.Equal(t, fc.before, fc.world.data())
+				fc.world.mu.Lock()
+				defer fc.world.mu.Unlock()
 				assert.Equal(t, asked, digests)
 			})
 		})
@@ -219,17 +219,17 @@ func TestAnUnknownKindOfVerificationIsRefused(t *testing.T) {
 }
 
 // secondView opens the store again, as another manager or a tool would.
-func (i *interrupted) secondView() *store.Buckets {
-	buckets, err := store.NewBuckets(i.t.Context(), i.store)
-	require.NoError(i.t, err)
+func (fc *fakeCluster) secondView() *store.Buckets {
+	buckets, err := store.NewBuckets(fc.t.Context(), fc.store)
+	require.NoError(fc.t, err)
 	return buckets
 }
 
 // A rebalance writes only its own chains into the map, one by one. A concurrent change of another chain survives.
 func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		moves := i.plan().Buckets[0].Moves
-		before := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		moves := fc.plan().Buckets[0].Moves
+		before := fc.chains()
 		vb := slices.IndexFunc(before, func(c vbmap.Chain) bool {
 			stays := !slices.ContainsFunc(moves, func(m PlannedMove) bool { return before[m.VB].Equal(c) && m.Old.Equal(c) })
 			return stays && !c.Contains("n0")
@@ -237,16 +237,16 @@ func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 		require.GreaterOrEqual(t, vb, 0, "all of them move")
 		changed := vbmap.Chain{before[vb][0], vbmap.Undefined}
 		commits := 0
-		other := i.secondView()
-		i.once(func(op fakeOp) bool { return op.What == "takeover" }, func(ctx context.Context, _ fakeOp) error {
+		other := fc.secondView()
+		fc.once(func(op fakeOp) bool { return op.What == "takeover" }, func(ctx context.Context, _ fakeOp) error {
 			commits++
 			return other.UpdateChain(ctx, "orders", vb, before[vb], changed)
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		require.Equal(t, 1, commits)
-		after := i.chains()
+		after := fc.chains()
 		assert.Equal(t, changed, after[vb])
 		for _, move := range moves {
 			assert.Equal(t, move.New, after[move.VB])
@@ -256,16 +256,16 @@ func TestAChangeOfAnotherChainIsNotOverwritten(t *testing.T) {
 
 // A change of the chain that a move is about to replace is not overwritten either: the move fails, and says why.
 func TestAChangeOfAMovingChainFailsItsMove(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		before := i.chains()
-		other := i.secondView()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		before := fc.chains()
+		other := fc.secondView()
 		var vb uint16
-		i.once(func(op fakeOp) bool { return op.What == "takeover" }, func(ctx context.Context, op fakeOp) error {
+		fc.once(func(op fakeOp) bool { return op.What == "takeover" }, func(ctx context.Context, op fakeOp) error {
 			vb = op.VB
 			old := before[vb]
 			return other.UpdateChain(ctx, "orders", int(vb), old, vbmap.Chain{old[0], vbmap.Undefined})
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Failed, report.Outcome)
 		var conflict *store.ChainConflictError
@@ -276,15 +276,15 @@ func TestAChangeOfAMovingChainFailsItsMove(t *testing.T) {
 		var move *MoveError
 		require.ErrorAs(t, report.Err, &move)
 		assert.Equal(t, StepCommit, move.Step)
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 func TestConcurrentCommitsOfTwoManagersAreAllKept(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		before := i.chains()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		before := fc.chains()
 		results := make(chan error, len(before))
-		views := []*store.Buckets{i.secondView(), i.secondView()}
+		views := []*store.Buckets{fc.secondView(), fc.secondView()}
 		for vb, chain := range before {
 			go func() {
 				results <- views[vb%2].UpdateChains(t.Context(), "orders", 0, store.ChainChange{
@@ -295,7 +295,7 @@ func TestConcurrentCommitsOfTwoManagersAreAllKept(t *testing.T) {
 		for range before {
 			require.NoError(t, <-results)
 		}
-		for vb, chain := range i.chains() {
+		for vb, chain := range fc.chains() {
 			assert.Equal(t, vbmap.Chain{before[vb][0], vbmap.Undefined}, chain)
 		}
 	})
@@ -423,13 +423,13 @@ func TestHistory_14_ABackfillIsNotCompleteBeforeItsItemsAreCounted(t *testing.T)
 func TestHistory_15_ABackfillKeepsItsSlotUntilItIsPersisted(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 64)
-		defer func() { i.close() }()
+		fc := newFakeCluster(t, 64)
+		defer func() { fc.close() }()
 		limit := 4 // of schedule.Limits
 		var mu sync.Mutex
 		held, most := map[string]map[uint16]bool{}, 0
 		switched := map[uint16]bool{} // their streams from the new active bring nothing
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			mu.Lock()
 			if held[op.Node] == nil {
 				held[op.Node] = map[uint16]bool{}
@@ -449,7 +449,7 @@ func TestHistory_15_ABackfillKeepsItsSlotUntilItIsPersisted(t *testing.T) {
 			delete(held[op.Node], op.VB)
 			return err
 		})
-		run, err := i.cluster.Rebalance(t.Context(), Request{})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{})
 		require.NoError(t, err)
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)

@@ -254,21 +254,21 @@ func TestWatchdog_deletion(t *testing.T) {
 func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	long.Only(t)
 	const queued = 5 * time.Minute
-	withChain := func(t *testing.T, i *interrupted, chain ...string) uint16 {
-		vb := slices.IndexFunc(i.chains(), vbmap.Chain(chain).Equal)
+	withChain := func(t *testing.T, fc *fakeCluster, chain ...string) uint16 {
+		vb := slices.IndexFunc(fc.chains(), vbmap.Chain(chain).Equal)
 		require.GreaterOrEqual(t, vb, 0)
 		return uint16(vb)
 	}
 	// run holds back one backfill from n0 to n1 for a while. Meanwhile, it calls each every ten seconds with the number of calls before.
-	run := func(t *testing.T, i *interrupted, each func(nth uint64)) *Report {
-		began, held := time.Now(), withChain(t, i, "n0", "n2")
-		i.world.overrideStats(func(vb uint16) kv.Estimate {
+	run := func(t *testing.T, fc *fakeCluster, each func(nth uint64)) *Report {
+		began, held := time.Now(), withChain(t, fc, "n0", "n2")
+		fc.world.overrideStats(func(vb uint16) kv.Estimate {
 			if vb == held && time.Since(began) < queued {
 				return kv.Estimate{Status: "calculating-item-count"}
 			}
 			return kv.Estimate{Status: "in-memory"}
 		}, nil)
-		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
 		require.NoError(t, err)
 		actortest.Elapse(time.Second)
 		for nth := uint64(0); time.Since(began) < queued; nth++ {
@@ -281,23 +281,23 @@ func TestABackfillWaitsWhileThoseAheadOfItMakeProgress(t *testing.T) {
 	}
 	bucket := BucketConfig{VBuckets: 6, Replicas: 1}
 	t.Run("replicas catch up", func(t *testing.T) {
-		inFakes(t, 3, 3, bucket, func(t *testing.T, i *interrupted) {
-			ahead := withChain(t, i, "n0", "n1")
-			require.NoError(t, run(t, i, func(nth uint64) {
-				i.world.mu.Lock()
-				defer i.world.mu.Unlock()
-				i.world.nodes["n1"].copies[ahead].high = 71 + nth // the last call makes it 100 again
+		inFakes(t, 3, 3, bucket, func(t *testing.T, fc *fakeCluster) {
+			ahead := withChain(t, fc, "n0", "n1")
+			require.NoError(t, run(t, fc, func(nth uint64) {
+				fc.world.mu.Lock()
+				defer fc.world.mu.Unlock()
+				fc.world.nodes["n1"].copies[ahead].high = 71 + nth // the last call makes it 100 again
 			}).Err)
 		})
 	})
 	t.Run("the writes of clients are no progress", func(t *testing.T) {
-		inFakes(t, 3, 3, bucket, func(t *testing.T, i *interrupted) {
-			written := withChain(t, i, "n0", "n1")
-			report := run(t, i, func(uint64) {
-				i.world.mu.Lock()
-				defer i.world.mu.Unlock()
-				i.world.nodes["n0"].copies[written].high++
-				i.world.nodes["n1"].copies[written].high++
+		inFakes(t, 3, 3, bucket, func(t *testing.T, fc *fakeCluster) {
+			written := withChain(t, fc, "n0", "n1")
+			report := run(t, fc, func(uint64) {
+				fc.world.mu.Lock()
+				defer fc.world.mu.Unlock()
+				fc.world.nodes["n0"].copies[written].high++
+				fc.world.nodes["n1"].copies[written].high++
 			})
 			require.ErrorContains(t, report.Err, "made no progress for 2m0s")
 			assert.WithinDuration(t, report.Started.Add(watchdogLimit), report.Ended, 2*probePause)

@@ -26,45 +26,45 @@ func throughJSON(t require.TestingT, plan *Plan) *Plan {
 	return read
 }
 
-func (i *interrupted) plan() *Plan {
-	i.t.Helper()
-	plan, err := i.cluster.Plan(i.t.Context(), request)
-	require.NoError(i.t, err)
+func (fc *fakeCluster) plan() *Plan {
+	fc.t.Helper()
+	plan, err := fc.cluster.Plan(fc.t.Context(), request)
+	require.NoError(fc.t, err)
 	return plan
 }
 
-func (i *interrupted) doc() store.BucketDoc {
-	i.t.Helper()
-	doc, err := i.cluster.buckets.Get(i.t.Context(), "orders")
-	require.NoError(i.t, err)
+func (fc *fakeCluster) doc() store.BucketDoc {
+	fc.t.Helper()
+	doc, err := fc.cluster.buckets.Get(fc.t.Context(), "orders")
+	require.NoError(fc.t, err)
 	return doc
 }
 
 func TestAPlanChangesNothing(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		before, err := i.store.List(t.Context(), "")
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		before, err := fc.store.List(t.Context(), "")
 		require.NoError(t, err)
-		runs := i.cluster.JanitorRuns()
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		runs := fc.cluster.JanitorRuns()
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			assert.Contains(t, []string{"query"}, op.What)
 			return nil
 		})
-		plan := i.plan()
-		i.world.setGate(nil)
+		plan := fc.plan()
+		fc.world.setGate(nil)
 		require.NotEmpty(t, plan.Buckets[0].Moves)
-		after, err := i.store.List(t.Context(), "")
+		after, err := fc.store.List(t.Context(), "")
 		require.NoError(t, err)
 		assert.Equal(t, before, after)
-		assert.Equal(t, runs, i.cluster.JanitorRuns())
+		assert.Equal(t, runs, fc.cluster.JanitorRuns())
 	})
 }
 
 func TestAPlanSaysWhatMoves(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		plan := i.plan()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		plan := fc.plan()
 		assert.Equal(t, []PlannedNode{{Name: "n1"}, {Name: "n2"}, {Name: "n3"}}, plan.Nodes)
 		require.Len(t, plan.Buckets, 1)
-		bucket, doc := plan.Buckets[0], i.doc()
+		bucket, doc := plan.Buckets[0], fc.doc()
 		assert.Equal(t, doc.UUID, bucket.UUID)
 		assert.Equal(t, doc.Servers, bucket.Servers)
 		built, dropped, items := 0, 0, uint64(0)
@@ -98,14 +98,14 @@ func TestAPlanSaysWhatMoves(t *testing.T) {
 
 // They are unknown, not zero.
 func TestAPlanHasNoItemCountsForNodesThatDoNotAnswer(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Node == "n1" {
 				return errInjected
 			}
 			return nil
 		})
-		bucket := i.plan().Buckets[0]
+		bucket := fc.plan().Buckets[0]
 		assert.Nil(t, bucket.Items)
 		for _, move := range bucket.Moves {
 			assert.Equal(t, move.Old.Active() == "n1", move.Items == nil, "vb %d", move.VB)
@@ -115,29 +115,29 @@ func TestAPlanHasNoItemCountsForNodesThatDoNotAnswer(t *testing.T) {
 
 // The resulting map is the plan's, even if planning again would give another.
 func TestAPlanIsExecutedUnchanged(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		plan := throughJSON(t, i.plan())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		plan := throughJSON(t, fc.plan())
 		// Somebody wants one of the chains the other way round.
 		bucket := &plan.Buckets[0]
 		at := slices.IndexFunc(bucket.Moves, func(m PlannedMove) bool { return !m.Old.Equal(vbmap.Chain{m.New[1], m.New[0]}) })
 		slices.Reverse(bucket.Moves[at].New)
 		bucket.Target[bucket.Moves[at].VB] = bucket.Moves[at].New.Clone()
-		require.NotEqual(t, bucket.Target, i.plan().Buckets[0].Target)
-		again, err := i.cluster.Plan(t.Context(), Request{Plan: plan})
+		require.NotEqual(t, bucket.Target, fc.plan().Buckets[0].Target)
+		again, err := fc.cluster.Plan(t.Context(), Request{Plan: plan})
 		require.NoError(t, err)
 		require.Equal(t, plan, again)
 
-		run, err := i.cluster.Rebalance(t.Context(), Request{Plan: plan})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Plan: plan})
 		require.NoError(t, err)
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.Equal(t, plan.Buckets[0].Target, i.doc().Map)
+		assert.Equal(t, plan.Buckets[0].Target, fc.doc().Map)
 		assert.Equal(t, len(plan.Buckets[0].Moves), report.Moves)
-		assert.ElementsMatch(t, []string{"n1", "n2", "n3"}, i.doc().Servers)
-		assert.Equal(t, i.before, i.world.data())
+		assert.ElementsMatch(t, []string{"n1", "n2", "n3"}, fc.doc().Servers)
+		assert.Equal(t, fc.before, fc.world.data())
 
-		_, err = i.cluster.Rebalance(t.Context(), Request{Plan: plan})
+		_, err = fc.cluster.Rebalance(t.Context(), Request{Plan: plan})
 		var changed *PlanChangedError
 		require.ErrorAs(t, err, &changed, "it cannot be executed twice")
 		assert.Equal(t, "orders", changed.Bucket)
@@ -145,60 +145,60 @@ func TestAPlanIsExecutedUnchanged(t *testing.T) {
 }
 
 func TestAnOutdatedPlanIsRefused(t *testing.T) {
-	edit := func(i *interrupted, f func(*store.BucketDoc)) {
-		_, err := i.cluster.buckets.Update(i.t.Context(), "orders", func(doc *store.BucketDoc) error {
+	edit := func(fc *fakeCluster, f func(*store.BucketDoc)) {
+		_, err := fc.cluster.buckets.Update(fc.t.Context(), "orders", func(doc *store.BucketDoc) error {
 			f(doc)
 			return nil
 		})
-		require.NoError(i.t, err)
+		require.NoError(fc.t, err)
 	}
 	for _, test := range []struct {
 		name   string
-		change func(i *interrupted, plan *Plan)
+		change func(fc *fakeCluster, plan *Plan)
 		want   string
 	}{
-		{"a chain", func(i *interrupted, plan *Plan) {
-			edit(i, func(d *store.BucketDoc) { d.Map[plan.Buckets[0].Moves[0].VB][1] = "" })
+		{"a chain", func(fc *fakeCluster, plan *Plan) {
+			edit(fc, func(d *store.BucketDoc) { d.Map[plan.Buckets[0].Moves[0].VB][1] = "" })
 		}, "vb "},
-		{"a chain that was to stay", func(i *interrupted, plan *Plan) {
-			edit(i, func(d *store.BucketDoc) {
+		{"a chain that was to stay", func(fc *fakeCluster, plan *Plan) {
+			edit(fc, func(d *store.BucketDoc) {
 				d.Map = plan.Buckets[0].Target.Clone()
 			})
 		}, "vb "},
-		{"the bucket was created again", func(i *interrupted, _ *Plan) {
-			edit(i, func(d *store.BucketDoc) { d.UUID = "another" })
+		{"the bucket was created again", func(fc *fakeCluster, _ *Plan) {
+			edit(fc, func(d *store.BucketDoc) { d.UUID = "another" })
 		}, "it has UUID another, had "},
-		{"replicas", func(i *interrupted, _ *Plan) {
-			edit(i, func(d *store.BucketDoc) { d.Replicas = 2 })
+		{"replicas", func(fc *fakeCluster, _ *Plan) {
+			edit(fc, func(d *store.BucketDoc) { d.Replicas = 2 })
 		}, "it has a different number of replicas"},
-		{"servers", func(i *interrupted, _ *Plan) {
-			edit(i, func(d *store.BucketDoc) { d.Servers = append(d.Servers, "n3") })
+		{"servers", func(fc *fakeCluster, _ *Plan) {
+			edit(fc, func(d *store.BucketDoc) { d.Servers = append(d.Servers, "n3") })
 		}, "its servers are n0, n1, n2, n3, were n0, n1, n2"},
-		{"the bucket is gone", func(i *interrupted, _ *Plan) {
-			require.NoError(i.t, i.cluster.buckets.Delete(i.t.Context(), i.doc()))
+		{"the bucket is gone", func(fc *fakeCluster, _ *Plan) {
+			require.NoError(fc.t, fc.cluster.buckets.Delete(fc.t.Context(), fc.doc()))
 		}, "the bucket does not exist"},
-		{"a vbucket that it does not have", func(_ *interrupted, plan *Plan) {
+		{"a vbucket that it does not have", func(_ *fakeCluster, plan *Plan) {
 			plan.Buckets[0].Digest, plan.Buckets[0].Moves[0].VB = "", 65535
 		}, "it has no vb 65535"},
-		{"a node", func(_ *interrupted, plan *Plan) { plan.Nodes[2].Name = "n9" }, `node "n9" is not known`},
-		{"a group", func(_ *interrupted, plan *Plan) { plan.Nodes[2].Group = "west" }, `node "n3" is in group "", was in "west"`},
+		{"a node", func(_ *fakeCluster, plan *Plan) { plan.Nodes[2].Name = "n9" }, `node "n9" is not known`},
+		{"a group", func(_ *fakeCluster, plan *Plan) { plan.Nodes[2].Group = "west" }, `node "n3" is in group "", was in "west"`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				plan := throughJSON(t, i.plan())
-				test.change(i, plan)
-				i.world.setGate(func(_ context.Context, op fakeOp) error {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				plan := throughJSON(t, fc.plan())
+				test.change(fc, plan)
+				fc.world.setGate(func(_ context.Context, op fakeOp) error {
 					assert.Fail(t, "something was done", op)
 					return nil
 				})
-				_, err := i.cluster.Rebalance(t.Context(), Request{Plan: plan})
-				i.world.setGate(nil)
+				_, err := fc.cluster.Rebalance(t.Context(), Request{Plan: plan})
+				fc.world.setGate(nil)
 				var changed *PlanChangedError
 				require.ErrorAs(t, err, &changed)
 				assert.Contains(t, changed.What, test.want)
-				_, err = i.cluster.Plan(t.Context(), Request{Plan: plan})
+				_, err = fc.cluster.Plan(t.Context(), Request{Plan: plan})
 				require.ErrorAs(t, err, &changed)
-				state, err := i.cluster.State(t.Context())
+				state, err := fc.cluster.State(t.Context())
 				require.NoError(t, err)
 				assert.Equal(t, Idle, state)
 			})
@@ -226,10 +226,10 @@ func TestAnInconsistentPlanIsRefused(t *testing.T) {
 			r.Plan.Buckets[0].Target[1] = vbmap.Chain{"n1"}
 		},
 	} {
-		inFakeCluster(t, func(t *testing.T, i *interrupted) {
-			r := Request{Plan: throughJSON(t, i.plan())}
+		inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+			r := Request{Plan: throughJSON(t, fc.plan())}
 			edit(&r)
-			_, err := i.cluster.Rebalance(t.Context(), r)
+			_, err := fc.cluster.Rebalance(t.Context(), r)
 			require.EqualError(t, err, want)
 		})
 	}
@@ -237,17 +237,17 @@ func TestAnInconsistentPlanIsRefused(t *testing.T) {
 
 // A change between the start of the rebalance and its first move is noticed as well: nothing moves.
 func TestAPlanIsCheckedAgainBeforeItsFirstMove(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		plan := i.plan()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		plan := fc.plan()
 		vb := int(plan.Buckets[0].Moves[0].VB)
 		old := plan.Buckets[0].Moves[0].Old
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What == "create bucket" {
-				return i.cluster.buckets.UpdateChain(ctx, "orders", vb, old, vbmap.Chain{old[0], ""})
+				return fc.cluster.buckets.UpdateChain(ctx, "orders", vb, old, vbmap.Chain{old[0], ""})
 			}
 			return nil
 		})
-		run, err := i.cluster.Rebalance(t.Context(), Request{Plan: plan})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Plan: plan})
 		require.NoError(t, err)
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
@@ -257,14 +257,14 @@ func TestAPlanIsCheckedAgainBeforeItsFirstMove(t *testing.T) {
 		assert.Equal(t, "orders", changed.Bucket)
 		assert.Contains(t, changed.What, "has chain")
 		assert.Zero(t, report.MovesPlanned)
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 func TestNoPlanIsMadeWhileARebalanceRuns(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		run := i.start()
-		_, err := i.cluster.Plan(t.Context(), request)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		run := fc.start()
+		_, err := fc.cluster.Plan(t.Context(), request)
 		require.ErrorIs(t, err, ErrRebalanceRunning)
 		_, err = run.Wait(t.Context())
 		require.NoError(t, err)
@@ -301,9 +301,9 @@ func TestAnyPlanSurvivesJSON(t *testing.T) {
 
 func TestAPlanOnAClosedClusterIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
-		i.close()
-		_, err := i.cluster.Plan(t.Context(), request)
+		fc := newFakeCluster(t, 3)
+		fc.close()
+		_, err := fc.cluster.Plan(t.Context(), request)
 		require.ErrorIs(t, err, ErrClosed)
 	})
 }

@@ -17,24 +17,24 @@ import (
 
 // Whichever operation a node leaves unanswered, Status and State answer at once.
 func TestHistory_29_ProgressIsAlwaysAvailableAndNeverFalls(t *testing.T) {
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		silent := ""
 		reached := make(chan struct{})
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
-			i.world.mu.Lock()
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
+			fc.world.mu.Lock()
 			if op.Number == at {
 				silent = op.Node
 				close(reached)
 			}
 			answers := op.Number < at || op.Node != silent
-			i.world.mu.Unlock()
+			fc.world.mu.Unlock()
 			if answers {
 				return nil
 			}
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		run := i.start()
+		run := fc.start()
 		var seen []Progress
 		watched := make(chan struct{})
 		go func() {
@@ -49,12 +49,12 @@ func TestHistory_29_ProgressIsAlwaysAvailableAndNeverFalls(t *testing.T) {
 		}
 		for range 3 {
 			asked := time.Now()
-			status, err := i.cluster.Status(t.Context())
+			status, err := fc.cluster.Status(t.Context())
 			require.NoError(t, err)
-			state, err := i.cluster.State(t.Context())
+			state, err := fc.cluster.State(t.Context())
 			require.NoError(t, err)
 			require.Zero(t, time.Since(asked), "at once")
-			if current := i.cluster.CurrentRun(); current != nil {
+			if current := fc.cluster.CurrentRun(); current != nil {
 				require.Equal(t, run, current)
 				require.Equal(t, run.ID(), status.Run)
 				require.NotEqual(t, Idle, state)
@@ -74,24 +74,24 @@ func TestHistory_29_ProgressIsAlwaysAvailableAndNeverFalls(t *testing.T) {
 		last := seen[len(seen)-1]
 		require.Equal(t, Idle, last.State)
 		require.Empty(t, last.InFlight)
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 func TestProgressShowsEachRunningMoveWithItsStep(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		defer i.close()
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc := newFakeCluster(t, 8)
+		defer fc.close()
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" || op.VB != 5 {
 				return nil
 			}
 			return after(ctx, 30*time.Second)
 		})
-		run := i.start()
+		run := fc.start()
 		began := time.Now()
 		require.NoError(t, after(t.Context(), 10*time.Second))
-		status, err := i.cluster.Status(t.Context())
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		p := status.Progress
 		require.Len(t, p.InFlight, 1)
@@ -116,21 +116,21 @@ func TestProgressShowsEachRunningMoveWithItsStep(t *testing.T) {
 func TestAStuckRebalanceIsReported(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
-		i.limits = Limits{Stuck: 3 * time.Minute, Move: MoveLimits{Stream: time.Hour}}
-		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
-		defer i.close()
-		i.addNode()
-		events := i.cluster.Events().Subscribe(1000)
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: store.NewMemory()}
+		fc.limits = Limits{Stuck: 3 * time.Minute, Move: MoveLimits{Stream: time.Hour}}
+		fc.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
+		defer fc.close()
+		fc.addNode()
+		events := fc.cluster.Events().Subscribe(1000)
 		defer events.Close()
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What == "open" {
 				return after(ctx, 10*time.Minute)
 			}
 			return nil
 		})
 		began := time.Now()
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		var stuck []RebalanceStuck
@@ -161,14 +161,14 @@ func TestAStuckRebalanceIsReported(t *testing.T) {
 func TestARebalanceIsNotStuckWhileACopyGrows(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
-		i.limits = Limits{Stuck: 3 * time.Minute, Move: MoveLimits{Stream: time.Hour}}
-		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
-		defer i.close()
-		i.addNode()
-		events := i.cluster.Events().Subscribe(1000)
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: store.NewMemory()}
+		fc.limits = Limits{Stuck: 3 * time.Minute, Move: MoveLimits{Stream: time.Hour}}
+		fc.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
+		defer fc.close()
+		fc.addNode()
+		events := fc.cluster.Events().Subscribe(1000)
 		defer events.Close()
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "open" {
 				return nil
 			}
@@ -176,11 +176,11 @@ func TestARebalanceIsNotStuckWhileACopyGrows(t *testing.T) {
 				if err := after(ctx, 30*time.Second); err != nil {
 					return err
 				}
-				i.world.write(1) // also to the replicas that are being built
+				fc.world.write(1) // also to the replicas that are being built
 			}
 			return nil
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		for len(events.C()) > 0 {
@@ -193,15 +193,15 @@ func TestARebalanceIsNotStuckWhileACopyGrows(t *testing.T) {
 // The documents are counted before they are copied.
 func TestProgressCountsDocuments(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		defer i.close()
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc := newFakeCluster(t, 8)
+		defer fc.close()
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What == "open" {
 				return after(ctx, time.Minute)
 			}
 			return nil
 		})
-		run := i.start()
+		run := fc.start()
 		require.NoError(t, after(t.Context(), 2*time.Second))
 		items := run.now().Items
 		assert.Equal(t, Counted, items.Known)

@@ -23,18 +23,18 @@ import (
 )
 
 // touch changes the bucket's document, so that there is something to publish, and returns its revision.
-func (i *interrupted) touch() int64 {
-	doc, err := i.cluster.buckets.Update(i.t.Context(), "orders", func(*store.BucketDoc) error { return nil })
-	require.NoError(i.t, err)
+func (fc *fakeCluster) touch() int64 {
+	doc, err := fc.cluster.buckets.Update(fc.t.Context(), "orders", func(*store.BucketDoc) error { return nil })
+	require.NoError(fc.t, err)
 	return int64(doc.Revision)
 }
 
 // revisions returns the revision of the map on each server of the bucket.
-func (i *interrupted) revisions() map[string]int64 {
-	i.world.mu.Lock()
-	defer i.world.mu.Unlock()
+func (fc *fakeCluster) revisions() map[string]int64 {
+	fc.world.mu.Lock()
+	defer fc.world.mu.Unlock()
 	revisions := map[string]int64{}
-	for name, node := range i.world.nodes {
+	for name, node := range fc.world.nodes {
 		revisions[name] = node.revision
 	}
 	delete(revisions, "n3") // it has no data, and may have been told before the test begins
@@ -42,125 +42,125 @@ func (i *interrupted) revisions() map[string]int64 {
 }
 
 // published waits until the nodes have what is in the store now.
-func (i *interrupted) published() error {
-	return i.cluster.buckets.PublishAndWait(i.t.Context(), "orders")
+func (fc *fakeCluster) published() error {
+	return fc.cluster.buckets.PublishAndWait(fc.t.Context(), "orders")
 }
 
 func TestChangesDuringAPublicationAreBatched(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		ops := i.journal()
-		gate := i.world.gate
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		ops := fc.journal()
+		gate := fc.world.gate
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			_ = gate(ctx, op)
 			return after(ctx, time.Second)
 		})
 		var last int64
 		for range 20 {
-			last = i.touch()
-			i.cluster.buckets.Changed("orders")
+			last = fc.touch()
+			fc.cluster.buckets.Changed("orders")
 		}
-		require.NoError(t, i.published())
-		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, i.revisions())
+		require.NoError(t, fc.published())
+		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, fc.revisions())
 		assert.LessOrEqual(t, len(ops()), 2*3)
 	})
 }
 
 // A silent node delays no other node, and gets the newest map once it answers.
 func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node != "n1" {
 				return nil
 			}
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		i.touch()
+		fc.touch()
 		began := time.Now()
-		i.cluster.buckets.Changed("orders")
+		fc.cluster.buckets.Changed("orders")
 		synctest.Wait()
-		last := i.touch()
-		err := i.published()
+		last := fc.touch()
+		err := fc.published()
 		var failed *NodesError
 		require.ErrorAs(t, err, &failed)
 		require.Len(t, failed.Failed, 1)
 		assert.Equal(t, "n1", failed.Failed[0].Node)
 		assert.LessOrEqual(t, time.Since(began), 2*publish.AttemptLimit)
-		assert.Equal(t, last, i.revisions()["n0"])
+		assert.Equal(t, last, fc.revisions()["n0"])
 
-		i.world.setGate(nil)
+		fc.world.setGate(nil)
 		require.NoError(t, after(t.Context(), publish.AttemptLimit+2*publish.RetryPause))
-		assert.Equal(t, last, i.revisions()["n1"])
+		assert.Equal(t, last, fc.revisions()["n1"])
 	})
 }
 
 func TestAnUnchangedMapIsNotSentAgain(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		ops := i.journal()
-		require.NoError(t, i.published())
-		require.NoError(t, i.published())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		ops := fc.journal()
+		require.NoError(t, fc.published())
+		require.NoError(t, fc.published())
 		assert.Empty(t, ops())
 	})
 }
 
 // A request of the dead publisher may still be running. Nodes keep whichever map arrives last, so the successor must not overtake that request.
 func TestARestartedPublisherWaitsForItsPredecessorsRequest(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		underWay, goOn := make(chan struct{}), make(chan struct{})
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == 1 {
 				close(underWay)
 				<-goOn
 			}
 			return nil
 		})
-		i.touch()
-		i.cluster.buckets.Changed("orders")
+		fc.touch()
+		fc.cluster.buckets.Changed("orders")
 		<-underWay
-		i.cluster.system.Whereis("publisher").Kill()
+		fc.cluster.system.Whereis("publisher").Kill()
 		synctest.Wait()
-		last := i.touch()
-		i.cluster.buckets.Changed("orders")
+		last := fc.touch()
+		fc.cluster.buckets.Changed("orders")
 		synctest.Wait()
 		close(goOn)
 		synctest.Wait()
-		require.NoError(t, i.published())
-		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, i.revisions())
-		assert.Empty(t, i.world.violations)
+		require.NoError(t, fc.published())
+		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, fc.revisions())
+		assert.Empty(t, fc.world.violations)
 	})
 }
 
 // An abandoned request may still be on the wire, and arrive after the next one. So the newest map is sent once more when that can no longer happen.
 func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 	for name, c := range map[string]struct {
-		interrupt func(*interrupted)
+		interrupt func(*fakeCluster)
 		repeated  map[string]int
 	}{
-		"a failure": {func(i *interrupted) {
-			i.world.setGate(func(context.Context, fakeOp) error { return errInjected })
-			i.touch()
-			assert.Error(i.t, i.published())
+		"a failure": {func(fc *fakeCluster) {
+			fc.world.setGate(func(context.Context, fakeOp) error { return errInjected })
+			fc.touch()
+			assert.Error(fc.t, fc.published())
 		}, map[string]int{"configuration": 3}},
-		"another publisher": {func(i *interrupted) {
-			i.cluster.system.Whereis("publisher").Kill()
+		"another publisher": {func(fc *fakeCluster) {
+			fc.cluster.system.Whereis("publisher").Kill()
 			synctest.Wait()
 		}, map[string]int{"configuration": 3, "node list": 3}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 				require.NoError(t, after(t.Context(), 2*publish.AttemptLimit))
-				c.interrupt(i)
-				i.world.setGate(nil)
+				c.interrupt(fc)
+				fc.world.setGate(nil)
 				require.NoError(t, after(t.Context(), 2*publish.RetryPause))
-				require.NoError(t, i.published())
+				require.NoError(t, fc.published())
 
-				late := i.revisions()["n1"] - 1
-				ops := i.journal()
-				i.world.mu.Lock()
-				i.world.nodes["n1"].revision = late // the one that arrives late
-				i.world.mu.Unlock()
+				late := fc.revisions()["n1"] - 1
+				ops := fc.journal()
+				fc.world.mu.Lock()
+				fc.world.nodes["n1"].revision = late // the one that arrives late
+				fc.world.mu.Unlock()
 				require.NoError(t, after(t.Context(), publish.AttemptLimit+publish.RetryPause))
-				assert.Equal(t, late+1, i.revisions()["n1"])
+				assert.Equal(t, late+1, fc.revisions()["n1"])
 				assert.Equal(t, c.repeated, countByKind(ops()))
 				require.NoError(t, after(t.Context(), time.Minute))
 				assert.Equal(t, c.repeated, countByKind(ops()))
@@ -170,9 +170,9 @@ func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 }
 
 func TestPublishingAnUnknownBucketFailsWithoutACrash(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		publisher := i.cluster.system.Whereis("publisher")
-		require.ErrorIs(t, i.cluster.buckets.PublishAndWait(t.Context(), "nothing"), store.ErrNotFound)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		publisher := fc.cluster.system.Whereis("publisher")
+		require.ErrorIs(t, fc.cluster.buckets.PublishAndWait(t.Context(), "nothing"), store.ErrNotFound)
 		assert.True(t, publisher.Alive())
 	})
 }
@@ -196,19 +196,19 @@ func (l nodeList) addrs() (addrs []string) {
 }
 
 // listed returns each node's [nodeList], without the engine's identity. Lists that name no node are left out.
-func (i *interrupted) listed() map[string]string {
-	i.world.mu.Lock()
-	defer i.world.mu.Unlock()
+func (fc *fakeCluster) listed() map[string]string {
+	fc.world.mu.Lock()
+	defer fc.world.mu.Unlock()
 	lists := map[string]string{}
-	for name, node := range i.world.nodes {
+	for name, node := range fc.world.nodes {
 		var list nodeList
 		if node.list == "" {
 			continue
 		}
-		require.NoError(i.t, json.Unmarshal([]byte(node.list), &list))
+		require.NoError(fc.t, json.Unmarshal([]byte(node.list), &list))
 		if len(list.Nodes) > 0 {
 			text, err := json.Marshal(list)
-			require.NoError(i.t, err)
+			require.NoError(fc.t, err)
 			lists[name] = string(text)
 		}
 	}
@@ -217,9 +217,9 @@ func (i *interrupted) listed() map[string]string {
 
 // Clients that have selected no bucket get a list of all nodes. It is only sent again when the nodes change.
 func TestTheListOfNodesIsPublishedToo(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		addrs := func(names ...string) (addrs []string) {
-			nodes, err := i.cluster.members.Named(names)
+			nodes, err := fc.cluster.members.Named(names)
 			require.NoError(t, err)
 			for _, node := range nodes {
 				addrs = append(addrs, node.Addr)
@@ -231,41 +231,41 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 			assert.EqualValues(t, 1, list.Epoch)
 			return list
 		}
-		require.NoError(t, i.published())
-		before := parsed(i.listed()["n0"])
+		require.NoError(t, fc.published())
+		before := parsed(fc.listed()["n0"])
 		assert.Equal(t, addrs("n0", "n1", "n2"), before.addrs())
-		assert.Equal(t, i.listed()["n0"], i.listed()["n2"])
-		assert.Empty(t, i.listed()["n3"])
+		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"])
+		assert.Empty(t, fc.listed()["n3"])
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 
-		ops := i.journal()
-		i.touch()
-		require.NoError(t, i.published())
+		ops := fc.journal()
+		fc.touch()
+		require.NoError(t, fc.published())
 		assert.Equal(t, map[string]int{"configuration": 3}, countByKind(ops()), "the list of nodes is unchanged")
 
-		i.world.mu.Lock()
-		i.world.nodes["n3"].exists = true
-		i.world.mu.Unlock()
-		ops = i.journal()
-		require.NoError(t, i.cluster.buckets.SetServers(t.Context(), "orders", []string{"n3", "n0", "n1", "n2"}))
-		i.cluster.buckets.Changed("orders")
+		fc.world.mu.Lock()
+		fc.world.nodes["n3"].exists = true
+		fc.world.mu.Unlock()
+		ops = fc.journal()
+		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n3", "n0", "n1", "n2"}))
+		fc.cluster.buckets.Changed("orders")
 		require.NoError(t, after(t.Context(), time.Second), "the last map was sent a moment ago")
 		assert.Equal(t, map[string]int{"configuration": 4, "node list": 4}, countByKind(ops()))
-		now := parsed(i.listed()["n3"])
+		now := parsed(fc.listed()["n3"])
 		assert.Equal(t, addrs("n0", "n1", "n2", "n3"), now.addrs(), "in the order in which they came")
 		assert.Greater(t, now.Revision, before.Revision)
-		for name, list := range i.listed() {
-			assert.Equal(t, i.listed()["n3"], list, name)
+		for name, list := range fc.listed() {
+			assert.Equal(t, fc.listed()["n3"], list, name)
 		}
-		assert.Empty(t, i.world.violations)
+		assert.Empty(t, fc.world.violations)
 	})
 }
 
 // Its caller may then send clients to the nodes, and those need the list as well.
 func TestPublishedAlsoWaitsForTheListOfNodes(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			switch {
 			case op.What == "node list" && op.Node == "n2":
 				return errInjected
@@ -274,40 +274,40 @@ func TestPublishedAlsoWaitsForTheListOfNodes(t *testing.T) {
 			}
 			return nil
 		})
-		i.world.mu.Lock()
-		i.world.nodes["n3"].exists = true
-		i.world.mu.Unlock()
-		require.NoError(t, i.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2", "n3"}))
-		err := i.published()
-		assert.NotEmpty(t, i.listed()["n3"])
+		fc.world.mu.Lock()
+		fc.world.nodes["n3"].exists = true
+		fc.world.mu.Unlock()
+		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2", "n3"}))
+		err := fc.published()
+		assert.NotEmpty(t, fc.listed()["n3"])
 		var failed *NodesError
 		require.ErrorAs(t, err, &failed)
 		require.Len(t, failed.Failed, 1)
 		assert.Equal(t, "n2", failed.Failed[0].Node)
-		assert.Equal(t, i.revisions()["n0"], i.revisions()["n2"], "the bucket's map is there")
+		assert.Equal(t, fc.revisions()["n0"], fc.revisions()["n2"], "the bucket's map is there")
 		synctest.Wait() // a retry is due just now, and the next caller would be told of its failure
-		i.world.setGate(nil)
-		require.NoError(t, i.published())
+		fc.world.setGate(nil)
+		require.NoError(t, fc.published())
 		require.NoError(t, after(t.Context(), 2*publish.RetryPause))
-		assert.Equal(t, i.listed()["n3"], i.listed()["n2"])
+		assert.Equal(t, fc.listed()["n3"], fc.listed()["n2"])
 	})
 }
 
 // Clients close their connection to a node that gives them a map without that node, and one widely used SDK never recovers from this. The last map
 // that lists the node already says where every vbucket is.
 func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
-		last := i.touch()
-		ops := i.journal()
-		gate := i.world.gate
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		last := fc.touch()
+		ops := fc.journal()
+		gate := fc.world.gate
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			_ = gate(ctx, op)
 			return after(ctx, time.Second)
 		})
-		i.cluster.buckets.Changed("orders")
+		fc.cluster.buckets.Changed("orders")
 		synctest.Wait() // the last map with n2 is under way
-		_, err := i.cluster.buckets.Update(t.Context(), "orders", func(doc *store.BucketDoc) error {
+		_, err := fc.cluster.buckets.Update(t.Context(), "orders", func(doc *store.BucketDoc) error {
 			for vb, chain := range doc.Map {
 				doc.Map[vb] = chain.Without("n2").Aligned(2)
 			}
@@ -315,12 +315,12 @@ func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
 			return nil
 		})
 		require.NoError(t, err)
-		require.NoError(t, i.published())
+		require.NoError(t, fc.published())
 		require.NoError(t, after(t.Context(), time.Minute))
-		assert.Equal(t, last, i.revisions()["n2"])
-		assert.Greater(t, i.revisions()["n0"], last)
-		assert.Equal(t, i.revisions()["n0"], i.revisions()["n1"])
-		assert.Equal(t, i.listed()["n0"], i.listed()["n2"], "which is told of the others, all the same")
+		assert.Equal(t, last, fc.revisions()["n2"])
+		assert.Greater(t, fc.revisions()["n0"], last)
+		assert.Equal(t, fc.revisions()["n0"], fc.revisions()["n1"])
+		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"], "which is told of the others, all the same")
 		told := 0
 		for _, op := range ops() {
 			if op.Node == "n2" {
@@ -329,33 +329,33 @@ func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
 		}
 		assert.Equal(t, 2, told, "the map, the list, and no more")
 
-		require.NoError(t, i.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2"}))
-		require.NoError(t, i.published())
-		assert.Equal(t, i.revisions()["n0"], i.revisions()["n2"], "back again")
-		assert.Equal(t, i.listed()["n0"], i.listed()["n2"])
+		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2"}))
+		require.NoError(t, fc.published())
+		assert.Equal(t, fc.revisions()["n0"], fc.revisions()["n2"], "back again")
+		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"])
 	})
 }
 
 // A client that gets two maps at once may keep the older one.
 func TestTheLastMapOfARebalanceIsSentAfterADelay(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
 		var sent []time.Time
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "configuration" && op.Node == "n0" {
-				i.world.mu.Lock()
-				defer i.world.mu.Unlock()
+				fc.world.mu.Lock()
+				defer fc.world.mu.Unlock()
 				sent = append(sent, time.Now())
 			}
 			return nil
 		})
-		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
 		require.NoError(t, err)
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Complete, report.Outcome, "%v", report.Err)
-		i.world.mu.Lock()
-		defer i.world.mu.Unlock()
+		fc.world.mu.Lock()
+		defer fc.world.mu.Unlock()
 		require.Greater(t, len(sent), 2)
 		last := len(sent) - 1
 		assert.GreaterOrEqual(t, sent[last].Sub(sent[last-1]), rebalancer.LastMapPause)
@@ -364,24 +364,24 @@ func TestTheLastMapOfARebalanceIsSentAfterADelay(t *testing.T) {
 
 // A node that is down is retried at a fixed interval, however many changes it has missed.
 func TestRetriesDoNotMultiplyWithMissedChanges(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Node == "n0" {
 				return nil
 			}
 			return errInjected
 		})
 		for range 20 {
-			i.touch()
+			fc.touch()
 			var failed *NodesError
-			require.ErrorAs(t, i.published(), &failed)
+			require.ErrorAs(t, fc.published(), &failed)
 			require.Len(t, failed.Failed, 2)
 			assert.Equal(t, "n1", failed.Failed[0].Node, "sorted")
 		}
-		ops := i.journal()
-		gate := i.world.gate
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		ops := fc.journal()
+		gate := fc.world.gate
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			_ = gate(ctx, op)
 			return errInjected
 		})
@@ -391,10 +391,10 @@ func TestRetriesDoNotMultiplyWithMissedChanges(t *testing.T) {
 }
 
 func TestAStopSkipsTheDelayBeforeTheLastMap(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
-		ops := i.journal()
-		run, err := i.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
+		ops := fc.journal()
+		run, err := fc.cluster.Rebalance(t.Context(), Request{Keep: []string{"n0", "n1"}})
 		require.NoError(t, err)
 		for before := -1; len(ops()) > before; { // nothing else is as quiet
 			before = len(ops())
@@ -434,59 +434,59 @@ func (w *fakeWorld) published(t *testing.T, node string) []string {
 
 func TestANodeThatJoinsLowersTheCapabilities(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(4), store: store.NewMemory()}
-		for _, n := range i.world.nodes {
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: store.NewMemory()}
+		for _, n := range fc.world.nodes {
 			n.features = agreed80
 		}
-		i.world.nodes["n3"].features = agreed72
-		i.open(3)
-		defer i.close()
-		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
-		assert.Contains(t, i.world.published(t, "n0"), "rangeScan")
+		fc.world.nodes["n3"].features = agreed72
+		fc.open(3)
+		defer fc.close()
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
+		assert.Contains(t, fc.world.published(t, "n0"), "rangeScan")
 
-		i.addNode()
-		run, err := i.cluster.Rebalance(t.Context(), Request{})
+		fc.addNode()
+		run, err := fc.cluster.Rebalance(t.Context(), Request{})
 		require.NoError(t, err)
 		_, err = run.Wait(t.Context())
 		require.NoError(t, err)
-		assert.Contains(t, i.world.published(t, "n0"), "xattr")
-		assert.NotContains(t, i.world.published(t, "n0"), "rangeScan")
-		assert.Equal(t, i.world.published(t, "n0"), i.world.published(t, "n3"))
+		assert.Contains(t, fc.world.published(t, "n0"), "xattr")
+		assert.NotContains(t, fc.world.published(t, "n0"), "rangeScan")
+		assert.Equal(t, fc.world.published(t, "n0"), fc.world.published(t, "n3"))
 	})
 }
 
 // The manager polls the nodes' features, because nodes may be upgraded, and an earlier manager may not have stored them.
 func TestCapabilitiesAreUpdatedAfterAnUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(2), store: store.NewMemory()}
-		i.open(2)
-		defer i.close()
-		require.NoError(t, i.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
-		assert.NotContains(t, i.world.published(t, "n0"), "rangeScan")
-		i.world.mu.Lock()
-		for _, n := range i.world.nodes {
+		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}
+		fc.open(2)
+		defer fc.close()
+		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
+		assert.NotContains(t, fc.world.published(t, "n0"), "rangeScan")
+		fc.world.mu.Lock()
+		for _, n := range fc.world.nodes {
 			n.features = agreed80
 		}
-		i.world.mu.Unlock()
+		fc.world.mu.Unlock()
 		<-time.After(2 * publish.AnnounceInterval)
-		assert.Contains(t, i.world.published(t, "n0"), "rangeScan")
+		assert.Contains(t, fc.world.published(t, "n0"), "rangeScan")
 	})
 }
 
 // A node can serve only the collections that it knows, and streams name them by number.
 func TestANodeThatJoinsGetsTheCollectionsBeforeItsFirstStream(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		newest := kv.Manifest{UID: 7, Text: []byte(`{"uid":"7"}`)}
-		i.world.mu.Lock()
-		i.world.nodes["n0"].manifest = newest
-		i.world.nodes["n1"].manifest = kv.Manifest{UID: 3}
-		i.world.mu.Unlock()
-		ops := i.journal()
-		run, err := i.cluster.Rebalance(t.Context(), request)
+		fc.world.mu.Lock()
+		fc.world.nodes["n0"].manifest = newest
+		fc.world.nodes["n1"].manifest = kv.Manifest{UID: 3}
+		fc.world.mu.Unlock()
+		ops := fc.journal()
+		run, err := fc.cluster.Rebalance(t.Context(), request)
 		require.NoError(t, err)
 		_, err = run.Wait(t.Context())
 		require.NoError(t, err)
-		for name, node := range i.world.nodes {
+		for name, node := range fc.world.nodes {
 			assert.Equal(t, newest, node.manifest, name)
 		}
 		var order []string
@@ -501,32 +501,32 @@ func TestANodeThatJoinsGetsTheCollectionsBeforeItsFirstStream(t *testing.T) {
 
 // Engines do not keep the manifest over a restart. The store does.
 func TestANodeThatForgotTheCollectionsGetsThemAgain(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		_, err := i.cluster.buckets.Update(t.Context(), "orders", func(d *store.BucketDoc) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		_, err := fc.cluster.buckets.Update(t.Context(), "orders", func(d *store.BucketDoc) error {
 			d.Collections = []byte(`{"uid":"9"}`)
 			return nil
 		})
 		require.NoError(t, err)
 		<-time.After(2 * publish.AnnounceInterval)
-		i.world.mu.Lock()
-		defer i.world.mu.Unlock()
+		fc.world.mu.Lock()
+		defer fc.world.mu.Unlock()
 		for _, name := range []string{"n0", "n1", "n2"} {
-			assert.EqualValues(t, 9, i.world.nodes[name].manifest.UID, name)
+			assert.EqualValues(t, 9, fc.world.nodes[name].manifest.UID, name)
 		}
 	})
 }
 
 // A client that first connects to a node without data learns there where its bucket is.
 func TestNodesWithoutDataHaveTheMapToo(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.mu.Lock()
-		require.Nil(t, i.world.nodes["n3"].config)
-		i.world.mu.Unlock()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.mu.Lock()
+		require.Nil(t, fc.world.nodes["n3"].config)
+		fc.world.mu.Unlock()
 		<-time.After(2 * publish.AnnounceInterval)
-		assert.Equal(t, i.world.published(t, "n0"), i.world.published(t, "n3"))
-		listed := i.listed()
+		assert.Equal(t, fc.world.published(t, "n0"), fc.world.published(t, "n3"))
+		listed := fc.listed()
 		revision := regexp.MustCompile(`"rev":\d+`) // a node that already has the list gets no newer revision
 		assert.Equal(t, revision.ReplaceAllString(listed["n0"], ""), revision.ReplaceAllString(listed["n3"], ""))
-		assert.Empty(t, i.world.violations)
+		assert.Empty(t, fc.world.violations)
 	})
 }

@@ -29,15 +29,15 @@ import (
 
 // everyPoint calls interrupt for operations of a rebalance, all or a sample, with a gate that lets it do something at that
 // operation.
-func everyPoint(t *testing.T, interrupt func(t *testing.T, i *interrupted, at int)) {
+func everyPoint(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, at int)) {
 	t.Helper()
 	t.Parallel()
 	var operations []fakeOp
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
-		defer i.close()
-		done := i.journal()
-		report, err := i.start().Wait(t.Context())
+		fc := newFakeCluster(t, 3)
+		defer fc.close()
+		done := fc.journal()
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		operations = done()
@@ -46,9 +46,9 @@ func everyPoint(t *testing.T, interrupt func(t *testing.T, i *interrupted, at in
 	for _, at := range pointsOf(t, operations) {
 		synctest.Test(t, func(t *testing.T) {
 			defer logPoint(t, at)
-			i := newInterrupted(t, 3)
-			defer func() { i.close() }()
-			interrupt(t, i, at)
+			fc := newFakeCluster(t, 3)
+			defer func() { fc.close() }()
+			interrupt(t, fc, at)
 		})
 		if t.Failed() {
 			return
@@ -58,30 +58,30 @@ func everyPoint(t *testing.T, interrupt func(t *testing.T, i *interrupted, at in
 
 func TestARebalanceThatFailsAtAnyPoint(t *testing.T) {
 	failed := 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
 				return errInjected
 			}
 			return nil
 		})
 		began := time.Now()
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		assert.Less(t, time.Since(began), 10*time.Second)
 		if report.Outcome == Failed {
 			failed++
 			assert.Contains(t, report.Cause[len(report.Cause)-1], errInjected.Error())
 		}
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 	assertOften(t, failed)
 }
 
 // An operation that is never answered ends in a failure that says what was waited for, and is fenced.
 func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Number != at {
 				return nil
 			}
@@ -89,26 +89,26 @@ func TestARebalanceThatHangsAtAnyPoint(t *testing.T) {
 			return context.Cause(ctx)
 		})
 		began := time.Now()
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		assert.Less(t, time.Since(began), 15*time.Minute)
 		if report.Outcome == Failed {
 			assert.NotEmpty(t, report.Cause)
 		}
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 func TestARebalanceThatIsStoppedAtAnyPoint(t *testing.T) {
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		stopAt(t, i, at, func(ctx context.Context) error { return after(ctx, time.Millisecond) })
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		stopAt(t, fc, at, func(ctx context.Context) error { return after(ctx, time.Millisecond) })
 	})
 }
 
 // Also one that hangs, in a takeover for example, stops in time.
 func TestARebalanceThatHangsIsStoppedAtAnyPoint(t *testing.T) {
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		stopAt(t, i, at, func(ctx context.Context) error {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		stopAt(t, fc, at, func(ctx context.Context) error {
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
@@ -116,16 +116,16 @@ func TestARebalanceThatHangsIsStoppedAtAnyPoint(t *testing.T) {
 }
 
 // stopAt stops the rebalance while it is at an operation that takes as long as hold does.
-func stopAt(t *testing.T, i *interrupted, at int, hold func(ctx context.Context) error) {
+func stopAt(t *testing.T, fc *fakeCluster, at int, hold func(ctx context.Context) error) {
 	reached := make(chan struct{})
-	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.Number == at {
 			close(reached)
 			return hold(ctx)
 		}
 		return nil
 	})
-	run := i.start()
+	run := fc.start()
 	reaches(t, run, reached)
 	began := time.Now()
 	require.NoError(t, run.Stop(t.Context()))
@@ -133,13 +133,13 @@ func stopAt(t *testing.T, i *interrupted, at int, hold func(ctx context.Context)
 	report, err := run.Wait(t.Context())
 	require.NoError(t, err)
 	assert.NotEqual(t, Failed, report.Outcome)
-	i.requireRecovery()
+	fc.requireRecovery()
 }
 
 // hangAt lets a rebalance or failover hang at one of its operations, and at all that come after it.
-func (i *interrupted) hangAt(at int) (reached <-chan struct{}) {
+func (fc *fakeCluster) hangAt(at int) (reached <-chan struct{}) {
 	hit := make(chan struct{})
-	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.Number < at {
 			return nil
 		}
@@ -171,14 +171,14 @@ func reaches(t *testing.T, run *Run, reached <-chan struct{}) (did bool, ended <
 
 // The manager dies and another one takes over its store.
 func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		reached := i.hangAt(at)
-		_, ended := reaches(t, i.start(), reached)
-		i.close()
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		reached := fc.hangAt(at)
+		_, ended := reaches(t, fc.start(), reached)
+		fc.close()
 		<-ended
-		i.world.setGate(nil)
-		i.open(4)
-		i.requireRecovery()
+		fc.world.setGate(nil)
+		fc.open(4)
+		fc.requireRecovery()
 	})
 }
 
@@ -189,18 +189,18 @@ func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{orchestrator.Name, "members", "agent/orders/n1"} {
 		t.Run(name, func(t *testing.T) {
-			everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+			everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 				var victim *actors.PID
-				i.world.setGate(func(ctx context.Context, op fakeOp) error {
+				fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 					if op.Number == at {
-						victim = i.cluster.system.Whereis(name)
+						victim = fc.cluster.system.Whereis(name)
 						victim.Exit(errInjected)
 						victim.Kill() // of those that trap exits
 					}
 					return ctx.Err()
 				})
 				began := time.Now()
-				run, err := i.cluster.Rebalance(t.Context(), request)
+				run, err := fc.cluster.Rebalance(t.Context(), request)
 				if err == nil {
 					_, err = run.Wait(t.Context())
 				}
@@ -209,7 +209,7 @@ func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 					require.NoError(t, err)
 				}
 				require.NoError(t, after(t.Context(), time.Second), "let the supervisor restart it")
-				i.requireRecovery()
+				fc.requireRecovery()
 			})
 		})
 	}
@@ -218,20 +218,20 @@ func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 // A replication's crash ends the rebalance as soon as it is published, whatever the moves are doing.
 func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 	failed := 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		crash := dcp.ReplicationCrashed{
 			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		}
 		var told time.Time
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
 				told = time.Now()
-				i.cluster.ReplicationEvents().Publish(crash)
+				fc.cluster.ReplicationEvents().Publish(crash)
 			}
 			return nil
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		if report.Outcome == Failed {
 			failed++
@@ -239,7 +239,7 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 			assert.ErrorIs(t, report.Err, errInjected)
 			assert.Contains(t, report.Err.Error(), "replication n1→n2/0: consumer connection crashed: injected")
 		}
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 	assertOften(t, failed)
 }
@@ -304,16 +304,16 @@ func assertOften(t *testing.T, times int) {
 // Another operation claims the bucket between a check and the action that is based on it.
 func TestHistory_24_ASupersededRebalanceNoLongerChangesTheMap(t *testing.T) {
 	overtaken := 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		var mu sync.Mutex
 		var claimed vbmap.Map
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Number != at {
 				return nil
 			}
 			mu.Lock() // before the claim, which ends the rebalance
 			defer mu.Unlock()
-			buckets := i.cluster.buckets
+			buckets := fc.cluster.buckets
 			epoch, err := buckets.NextEpoch(ctx)
 			require.NoError(t, err)
 			require.NoError(t, buckets.Claim(ctx, "orders", epoch))
@@ -322,20 +322,20 @@ func TestHistory_24_ASupersededRebalanceNoLongerChangesTheMap(t *testing.T) {
 			claimed = doc.Map
 			return nil
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		mu.Lock()
 		defer mu.Unlock()
 		var stale *store.StaleEpochError
 		if report.Outcome == Failed && assert.ErrorAs(t, report.Err, &stale) {
 			overtaken++
-			doc, err := i.cluster.buckets.Get(t.Context(), "orders")
+			doc, err := fc.cluster.buckets.Get(t.Context(), "orders")
 			require.NoError(t, err)
 			if doc.Epoch == stale.Current { // the janitor, with an epoch of its own, has not been here yet
 				assert.Equal(t, claimed, doc.Map)
 			}
 		}
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 	assertOften(t, overtaken)
 }

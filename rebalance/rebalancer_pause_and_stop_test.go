@@ -21,15 +21,15 @@ import (
 
 // slowDown makes opening a stream and creating a bucket take a second, so that a test can act during the moves, or before the first. The result
 // counts the moves that have begun.
-func (i *interrupted) slowDown() (begun func() int) {
-	i.world.setGate(func(ctx context.Context, op fakeOp) error {
+func (fc *fakeCluster) slowDown() (begun func() int) {
+	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 		if op.What == "open" || op.What == "create bucket" {
 			return after(ctx, time.Second)
 		}
 		return nil
 	})
-	events := i.cluster.Events().Subscribe(1000)
-	i.t.Cleanup(events.Close)
+	events := fc.cluster.Events().Subscribe(1000)
+	fc.t.Cleanup(events.Close)
 	count := 0
 	return func() int {
 		for {
@@ -45,10 +45,10 @@ func (i *interrupted) slowDown() (begun func() int) {
 	}
 }
 
-func (i *interrupted) state() State {
-	i.t.Helper()
-	state, err := i.cluster.State(i.t.Context())
-	require.NoError(i.t, err)
+func (fc *fakeCluster) state() State {
+	fc.t.Helper()
+	state, err := fc.cluster.State(fc.t.Context())
+	require.NoError(fc.t, err)
 	return state
 }
 
@@ -69,22 +69,22 @@ func (r *Run) ended() bool {
 
 func TestAPauseLetsRunningMovesEndAndStartsNoOthers(t *testing.T) {
 	long.Only(t)
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.cluster.limits.Schedule.MovesPerNode = 1
-		begun := i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.cluster.limits.Schedule.MovesPerNode = 1
+		begun := fc.slowDown()
+		run := fc.start()
 		assert.Equal(t, Rebalancing, run.now().State)
 		actortest.Elapse(1500 * time.Millisecond)
 		flying := begun()
 		require.Positive(t, flying)
 		require.NoError(t, run.Pause(t.Context()))
 		require.NoError(t, run.Pause(t.Context()), "once more")
-		assert.Equal(t, Paused, i.state())
+		assert.Equal(t, Paused, fc.state())
 		assert.Equal(t, Paused, run.now().State)
 		actortest.Elapse(time.Hour)
 		assert.Equal(t, flying, begun(), "nothing begins in an hour")
 		assert.Equal(t, flying, run.now().MovesDone, "what was under way has ended")
-		_, err := i.cluster.Rebalance(t.Context(), request)
+		_, err := fc.cluster.Rebalance(t.Context(), request)
 		require.ErrorIs(t, err, ErrRebalanceRunning)
 
 		require.NoError(t, run.Resume(t.Context()))
@@ -94,7 +94,7 @@ func TestAPauseLetsRunningMovesEndAndStartsNoOthers(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		assert.Equal(t, report.MovesPlanned, report.Moves)
-		assert.Equal(t, i.before, i.world.data())
+		assert.Equal(t, fc.before, fc.world.data())
 		assert.Equal(t, Idle, run.now().State)
 		require.ErrorIs(t, run.Pause(t.Context()), ErrNotRunning)
 		require.ErrorIs(t, run.Resume(t.Context()), ErrNotRunning)
@@ -103,9 +103,9 @@ func TestAPauseLetsRunningMovesEndAndStartsNoOthers(t *testing.T) {
 
 func TestAPauseAlsoHoldsBackTheFirstMove(t *testing.T) {
 	long.Only(t)
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		begun := i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		begun := fc.slowDown()
+		run := fc.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Hour)
 		assert.Zero(t, begun())
@@ -118,9 +118,9 @@ func TestAPauseAlsoHoldsBackTheFirstMove(t *testing.T) {
 }
 
 func TestAPausedRebalanceIsStopped(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		begun := i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		begun := fc.slowDown()
+		run := fc.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
 		began := time.Now()
@@ -130,17 +130,17 @@ func TestAPausedRebalanceIsStopped(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, Stopped, report.Outcome)
 		assert.Zero(t, begun())
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 func TestACrashEndsAPausedRebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.slowDown()
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.slowDown()
+		run := fc.start()
 		require.NoError(t, run.Pause(t.Context()))
 		actortest.Elapse(time.Minute)
-		i.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
+		fc.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
 			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		})
@@ -149,23 +149,23 @@ func TestACrashEndsAPausedRebalance(t *testing.T) {
 		assert.Equal(t, Failed, report.Outcome)
 		require.ErrorIs(t, report.Err, errInjected)
 		actortest.Elapse(time.Second)
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 // A rebalance that is paused at any of its operations, and resumed later, completes normally.
 func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 	pauses := 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		run := (*Run)(i.cluster.control.NewRun())
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		run := (*Run)(fc.cluster.control.NewRun())
 		paused := make(chan error, 1)
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
 				go func() { paused <- run.Pause(context.Background()) }()
 			}
 			return nil
 		})
-		require.NoError(t, i.cluster.control.Start(t.Context(), run.is(), rebalancer.Order{Request: request}))
+		require.NoError(t, fc.cluster.control.Start(t.Context(), run.is(), rebalancer.Order{Request: request}))
 		actortest.Elapse(time.Minute)
 		select {
 		case err := <-paused:
@@ -181,7 +181,7 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 	assertOften(t, pauses)
 }
@@ -241,20 +241,20 @@ func TestStopAtEverySuspensionPoint(t *testing.T) {
 	long.Only(t)
 	seen := map[string]int{}
 	synctest.Test(t, func(t *testing.T) {
-		i := newGated(t)
-		defer func() { i.close() }()
+		fc := newGated(t)
+		defer func() { fc.close() }()
 		var mu sync.Mutex
-		i.gate(func(_ context.Context, what string) error {
+		fc.gate(func(_ context.Context, what string) error {
 			mu.Lock()
 			defer mu.Unlock()
 			seen[what]++
 			return nil
 		})
-		i.damageOneStream()
-		report, err := i.start().Wait(t.Context())
+		fc.damageOneStream()
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		i.gate(nil)
+		fc.gate(nil)
 	})
 	for what := range seen {
 		require.Contains(t, stopPoints, what, "a wait that has no row here")
@@ -264,10 +264,10 @@ func TestStopAtEverySuspensionPoint(t *testing.T) {
 		for _, at := range []int{1, max(1, seen[point])} {
 			t.Run(fmt.Sprintf("%s %d", point, at), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					i := newGated(t)
-					defer func() { i.close() }()
-					i.damageOneStream()
-					i.stopsAt(point, at)
+					fc := newGated(t)
+					defer func() { fc.close() }()
+					fc.damageOneStream()
+					fc.stopsAt(point, at)
 				})
 			})
 		}
@@ -275,44 +275,44 @@ func TestStopAtEverySuspensionPoint(t *testing.T) {
 }
 
 type gatedWorld struct {
-	*interrupted
+	*fakeCluster
 	gated *gatedStore
 }
 
 func newGated(t *testing.T) *gatedWorld {
-	i := newInterrupted(t, 3)
-	i.close()
-	gated := &gatedStore{Store: i.store}
-	i.store = gated
-	i.open(4)
+	fc := newFakeCluster(t, 3)
+	fc.close()
+	gated := &gatedStore{Store: fc.store}
+	fc.store = gated
+	fc.open(4)
 	synctest.Wait() // the janitor's first run
-	return &gatedWorld{i, gated}
+	return &gatedWorld{fc, gated}
 }
 
 // gate is called for every operation, of the nodes and of the store.
-func (i *gatedWorld) gate(gate func(ctx context.Context, what string) error) {
-	i.gated.mu.Lock()
-	i.gated.gate = gate
-	i.gated.mu.Unlock()
+func (fc *gatedWorld) gate(gate func(ctx context.Context, what string) error) {
+	fc.gated.mu.Lock()
+	fc.gated.gate = gate
+	fc.gated.mu.Unlock()
 	if gate == nil {
-		i.world.setGate(nil)
+		fc.world.setGate(nil)
 		return
 	}
-	i.world.setGate(func(ctx context.Context, op fakeOp) error { return gate(ctx, op.What) })
+	fc.world.setGate(func(ctx context.Context, op fakeOp) error { return gate(ctx, op.What) })
 }
 
 // damageOneStream gives the janitor at the beginning of the rebalance something to do.
-func (i *gatedWorld) damageOneStream() {
-	chain := i.chains()[0]
-	i.world.replications[chain[1]].set(0, "")
+func (fc *gatedWorld) damageOneStream() {
+	chain := fc.chains()[0]
+	fc.world.replications[chain[1]].set(0, "")
 }
 
-func (i *gatedWorld) stopsAt(point string, at int) {
-	t := i.t
+func (fc *gatedWorld) stopsAt(point string, at int) {
+	t := fc.t
 	reached := make(chan struct{})
 	var mu sync.Mutex
 	count := 0
-	i.gate(func(ctx context.Context, what string) error {
+	fc.gate(func(ctx context.Context, what string) error {
 		mu.Lock()
 		if what == point {
 			count++
@@ -326,7 +326,7 @@ func (i *gatedWorld) stopsAt(point string, at int) {
 		<-ctx.Done()
 		return context.Cause(ctx)
 	})
-	run := i.start()
+	run := fc.start()
 	reaches(t, run, reached)
 	began := time.Now()
 	require.NoError(t, run.Stop(t.Context()))
@@ -334,6 +334,6 @@ func (i *gatedWorld) stopsAt(point string, at int) {
 	report, err := run.Wait(t.Context())
 	require.NoError(t, err)
 	assert.NotEqual(t, Failed, report.Outcome)
-	i.gate(nil)
-	i.requireRecovery()
+	fc.gate(nil)
+	fc.requireRecovery()
 }

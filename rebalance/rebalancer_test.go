@@ -14,23 +14,23 @@ import (
 )
 
 func TestARebalanceOfAnUnknownBucketIsRefused(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		request := Request{Buckets: []string{"orders", "nothing"}}
-		_, err := i.cluster.Rebalance(t.Context(), request)
+		_, err := fc.cluster.Rebalance(t.Context(), request)
 		require.ErrorIs(t, err, store.ErrNotFound)
 		require.ErrorContains(t, err, `bucket "nothing": does not exist`)
-		_, err = i.cluster.Plan(t.Context(), request)
+		_, err = fc.cluster.Plan(t.Context(), request)
 		require.ErrorIs(t, err, store.ErrNotFound)
-		assert.Nil(t, i.cluster.CurrentRun())
-		reports, err := i.cluster.Reports(t.Context())
+		assert.Nil(t, fc.cluster.CurrentRun())
+		reports, err := fc.cluster.Reports(t.Context())
 		require.NoError(t, err)
 		assert.Empty(t, reports, "nothing has begun")
 	})
 }
 
 func TestANodeAddedDuringARebalanceWaitsForTheNextOne(t *testing.T) {
-	inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {
-		w, c := i.world, i.cluster
+	inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
+		w, c := fc.world, fc.cluster
 		require.NoError(t, c.AddNode(t.Context(), fakeNodeNamed(3)))
 		added := false
 		w.setGate(func(_ context.Context, op fakeOp) error {
@@ -66,8 +66,8 @@ func TestANodeAddedDuringARebalanceWaitsForTheNextOne(t *testing.T) {
 }
 
 func TestAKeptCopyIsNotDeletedByARebalance(t *testing.T) {
-	inFakes(t, 4, 4, BucketConfig{VBuckets: 1, Replicas: 1}, func(t *testing.T, i *interrupted) {
-		w, c := i.world, i.cluster
+	inFakes(t, 4, 4, BucketConfig{VBuckets: 1, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
+		w, c := fc.world, fc.cluster
 		m, err := c.Map(t.Context(), "orders")
 		require.NoError(t, err)
 		stray := ""
@@ -115,8 +115,8 @@ func TestHistory_21_ARebalanceWaitsForAWarmUpButNotForADeadNode(t *testing.T) {
 		"n3 warms up and n4 is down": {down: "n4", warming: "n3", warm: time.Hour, want: "creating the bucket failed: node n4: injected"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, i *interrupted) {
-				w, c := i.world, i.cluster
+			inFakes(t, 5, 3, BucketConfig{VBuckets: 4, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
+				w, c := fc.world, fc.cluster
 				require.NoError(t, c.AddNode(t.Context(), fakeNodeNamed(3)))
 				require.NoError(t, c.AddNode(t.Context(), fakeNodeNamed(4)))
 				before, err := c.Map(t.Context(), "orders")

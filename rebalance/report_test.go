@@ -31,15 +31,15 @@ import (
 
 func TestAReportListsEveryMoveAndNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		defer i.close()
-		before, err := i.cluster.Map(t.Context(), "orders")
+		fc := newFakeCluster(t, 8)
+		defer fc.close()
+		before, err := fc.cluster.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		i.world.setGate(func(ctx context.Context, op fakeOp) error { return after(ctx, 10*time.Millisecond) })
-		report, err := i.start().Wait(t.Context())
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error { return after(ctx, 10*time.Millisecond) })
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		now, err := i.cluster.Map(t.Context(), "orders")
+		now, err := fc.cluster.Map(t.Context(), "orders")
 		require.NoError(t, err)
 
 		assert.Equal(t, SwapRebalance, report.Type)
@@ -76,10 +76,10 @@ func TestAReportListsEveryMoveAndNode(t *testing.T) {
 		assert.InDelta(t, float64(summary.Total)/float64(summary.Count), float64(summary.Average), 1e-9)
 		assert.GreaterOrEqual(t, summary.Longest, summary.Average)
 
-		reports, err := i.cluster.Reports(t.Context())
+		reports, err := fc.cluster.Reports(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, *report, reports[0])
-		status, err := i.cluster.Status(t.Context())
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		brief := status.LastReport
 		assert.Empty(t, brief.Buckets[0].VBuckets)
@@ -90,21 +90,21 @@ func TestAReportListsEveryMoveAndNode(t *testing.T) {
 
 func TestTheReportOfAFailureHasTheOutcomeOfEachMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		defer i.close()
+		fc := newFakeCluster(t, 8)
+		defer fc.close()
 		var held, broken []uint16
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" {
 				return nil
 			}
-			i.world.mu.Lock()
+			fc.world.mu.Lock()
 			first, second := len(held) == 0, len(broken) == 0
 			if first {
 				held = append(held, op.VB)
 			} else if second {
 				broken = append(broken, op.VB)
 			}
-			i.world.mu.Unlock()
+			fc.world.mu.Unlock()
 			if first {
 				return after(ctx, time.Minute)
 			}
@@ -114,7 +114,7 @@ func TestTheReportOfAFailureHasTheOutcomeOfEachMove(t *testing.T) {
 			}
 			return nil
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Failed, report.Outcome)
 		assert.Contains(t, report.Message, "Rebalance failed after ")
@@ -136,14 +136,14 @@ func TestTheReportOfAFailureHasTheOutcomeOfEachMove(t *testing.T) {
 func TestTheReportOfAStopHasTheOutcomeOfEachRunningMove(t *testing.T) {
 	for what, last := range map[string]MoveOutcome{"takeover": MoveDone, "estimate": MoveStopped} {
 		t.Run(what, func(t *testing.T) {
-			inFakeCluster(t, func(t *testing.T, i *interrupted) {
-				i.world.setGate(func(ctx context.Context, op fakeOp) error {
+			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+				fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 					if op.What != what {
 						return nil
 					}
 					return after(ctx, 5*time.Second)
 				})
-				run := i.start()
+				run := fc.start()
 				actortest.Elapse(time.Second)
 				require.NoError(t, run.Stop(t.Context()))
 				report, err := run.Wait(t.Context())
@@ -164,14 +164,14 @@ func TestTheReportOfAStopHasTheOutcomeOfEachRunningMove(t *testing.T) {
 
 // A rebalance that does not stop in time is killed. Its report still says which buckets were begun, and how many of their moves were done.
 func TestTheReportOfAKilledRebalanceStillCountsItsMoves(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" {
 				return nil
 			}
 			return after(ctx, time.Hour)
 		})
-		run := i.start()
+		run := fc.start()
 		actortest.Elapse(time.Second)
 		require.NoError(t, run.Stop(t.Context()))
 		report, err := run.Wait(t.Context())
@@ -194,9 +194,9 @@ func TestTheReportOfAKilledRebalanceStillCountsItsMoves(t *testing.T) {
 
 // The origin may come from the request or from the context. If both have one, the context wins.
 func TestReportsSayWhoAskedAndWhy(t *testing.T) {
-	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, i *interrupted) {
+	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, fc *fakeCluster) {
 		goOn := make(chan struct{}) // the rebalance could fail before anybody looks
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What != "takeover" {
 				return nil
 			}
@@ -205,9 +205,9 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 		})
 		wanted := request
 		wanted.Who, wanted.Reason = "mallory", "n3 is new"
-		run, err := i.cluster.Rebalance(WithOrigin(t.Context(), Origin{Who: "alice"}), wanted)
+		run, err := fc.cluster.Rebalance(WithOrigin(t.Context(), Origin{Who: "alice"}), wanted)
 		require.NoError(t, err)
-		status, err := i.cluster.Status(t.Context())
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, &Origin{Who: "alice", Reason: "n3 is new"}, status.Origin)
 		close(goOn)
@@ -215,14 +215,14 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, "alice: n3 is new", report.Who+": "+report.Reason)
 
-		i.world.setGate(nil)
+		fc.world.setGate(nil)
 		actortest.Elapse(2 * time.Minute)
-		reports, err := i.cluster.Reports(t.Context())
+		reports, err := fc.cluster.Reports(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, report.ID, reports[0].RetryOf)
 		assert.Equal(t, "alice: n3 is new", reports[0].Who+": "+reports[0].Reason, "a retry is what she asked for")
 
-		run, err = i.cluster.GracefulFailover(WithOrigin(t.Context(), Origin{Who: "bob", Reason: "new disk"}), []string{"n3"})
+		run, err = fc.cluster.GracefulFailover(WithOrigin(t.Context(), Origin{Who: "bob", Reason: "new disk"}), []string{"n3"})
 		require.NoError(t, err)
 		report, err = run.Wait(t.Context())
 		require.NoError(t, err)
@@ -230,12 +230,12 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 		assert.Equal(t, "bob: new disk", report.Who+": "+report.Reason)
 		assert.Equal(t, "bob: new disk", report.Failover.Who+": "+report.Failover.Reason)
 
-		failover, err := i.cluster.Failover(t.Context(), FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true, Who: "cron", Reason: "dead"})
+		failover, err := fc.cluster.Failover(t.Context(), FailoverRequest{Nodes: []string{"n2"}, AllowUnsafe: true, Who: "cron", Reason: "dead"})
 		require.NoError(t, err)
 		assert.Equal(t, "cron: dead", failover.Who+": "+failover.Reason)
 
 		asked := map[string][]string{}
-		log, err := i.cluster.EventLog(t.Context(), 0)
+		log, err := fc.cluster.EventLog(t.Context(), 0)
 		require.NoError(t, err)
 		for _, e := range log {
 			if e.Who != "" {
@@ -253,20 +253,20 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 // a report, and can rebalance.
 func TestHistory_25_TheNextManagerReportsAnInterruptedRebalance(t *testing.T) {
 	unfinished := 0
-	everyPoint(t, func(t *testing.T, i *interrupted, at int) {
-		reached := i.hangAt(at)
-		run := i.start()
+	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
+		reached := fc.hangAt(at)
+		run := fc.start()
 		_, ended := reaches(t, run, reached)
 		synctest.Wait() // the first operations may be the publisher's, while the rebalance is not recorded yet
-		i.close()
+		fc.close()
 		<-ended
-		i.world.setGate(nil)
-		i.open(4)
-		state, err := i.cluster.State(t.Context())
+		fc.world.setGate(nil)
+		fc.open(4)
+		state, err := fc.cluster.State(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Idle, state)
-		require.Nil(t, i.cluster.CurrentRun())
-		report, err := i.cluster.Report(t.Context(), run.ID())
+		require.Nil(t, fc.cluster.CurrentRun())
+		report, err := fc.cluster.Report(t.Context(), run.ID())
 		require.NoError(t, err)
 		require.NotEmpty(t, report.Message)
 		if report.Outcome != Complete { // it may take fewer operations this time
@@ -277,8 +277,8 @@ func TestHistory_25_TheNextManagerReportsAnInterruptedRebalance(t *testing.T) {
 			require.LessOrEqual(t, report.Moves, report.MovesPlanned)
 			require.Equal(t, []string{"n3"}, report.NodesAdded)
 		}
-		require.False(t, i.hasRunningRecord(), "the residual state is gone")
-		i.requireRecovery()
+		require.False(t, fc.hasRunningRecord(), "the residual state is gone")
+		fc.requireRecovery()
 	})
 	assertOften(t, unfinished)
 }
@@ -286,23 +286,23 @@ func TestHistory_25_TheNextManagerReportsAnInterruptedRebalance(t *testing.T) {
 // The clean-up must not depend on a bucket's janitor.
 func TestHistory_25_AnInterruptedRebalanceIsReportedEvenWithoutBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := &interrupted{t: t, world: newFakeWorld(3), store: store.NewMemory()}
-		i.open(3)
+		fc := &fakeCluster{t: t, world: newFakeWorld(3), store: store.NewMemory()}
+		fc.open(3)
 		left := Report{ID: "r1", Started: time.Now()}
 		record, err := json.Marshal(map[string]any{"schema": 1, "report": left})
 		require.NoError(t, err)
-		_, err = i.store.CompareAndSet(t.Context(), "running", record, 0)
+		_, err = fc.store.CompareAndSet(t.Context(), "running", record, 0)
 		require.NoError(t, err)
-		i.close()
-		i.open(3)
-		defer i.close()
-		reports, err := i.cluster.Reports(t.Context())
+		fc.close()
+		fc.open(3)
+		defer fc.close()
+		reports, err := fc.cluster.Reports(t.Context())
 		require.NoError(t, err)
 		require.Len(t, reports, 1)
 		assert.Equal(t, "r1", reports[0].ID)
 		assert.Equal(t, Interrupted, reports[0].Outcome)
 		assert.Equal(t, []string{"rebalance aborted", ErrInterrupted.Error()}, reports[0].Cause)
-		run, err := i.cluster.Rebalance(t.Context(), Request{})
+		run, err := fc.cluster.Rebalance(t.Context(), Request{})
 		require.NoError(t, err)
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
@@ -312,57 +312,57 @@ func TestHistory_25_AnInterruptedRebalanceIsReportedEvenWithoutBuckets(t *testin
 
 // An orchestrator that dies alone leaves its rebalance to its successor, in the same way.
 func TestTheNextOrchestratorReportsTheInterruptedRebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" {
 				return nil
 			}
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		run := i.start()
+		run := fc.start()
 		synctest.Wait()
-		i.cluster.system.Whereis(orchestrator.Name).Kill()
+		fc.cluster.system.Whereis(orchestrator.Name).Kill()
 		if early, err := run.Wait(t.Context()); err == nil { // the successor was quicker than we were
 			assert.Equal(t, Interrupted, early.Outcome)
 		} else {
 			require.ErrorIs(t, err, actors.Killed)
 		}
-		i.world.setGate(nil)
+		fc.world.setGate(nil)
 		require.NoError(t, after(t.Context(), time.Second), "let the supervisor restart it")
-		report, err := i.cluster.Report(t.Context(), run.ID())
+		report, err := fc.cluster.Report(t.Context(), run.ID())
 		require.NoError(t, err)
 		assert.Equal(t, Interrupted, report.Outcome)
 		assert.Positive(t, report.MovesPlanned)
-		assert.Nil(t, i.cluster.CurrentRun())
-		later, err := i.cluster.Run(run.ID()).Wait(t.Context())
+		assert.Nil(t, fc.cluster.CurrentRun())
+		later, err := fc.cluster.Run(run.ID()).Wait(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Interrupted, later.Outcome)
-		i.requireRecovery()
+		fc.requireRecovery()
 	})
 }
 
 // The number of completed moves is derived from the map.
 func TestAnInterruptedRebalanceCountsItsMoves(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 8)
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc := newFakeCluster(t, 8)
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What != "takeover" || op.VB != 5 {
 				return nil
 			}
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		run := i.start()
+		run := fc.start()
 		synctest.Wait()
 		progress := run.now()
 		require.Positive(t, progress.MovesDone)
 		require.Less(t, progress.MovesDone, progress.MovesPlanned)
-		i.close()
-		i.world.setGate(nil)
-		i.open(4)
-		defer i.close()
-		report, err := i.cluster.Report(t.Context(), run.ID())
+		fc.close()
+		fc.world.setGate(nil)
+		fc.open(4)
+		defer fc.close()
+		report, err := fc.cluster.Report(t.Context(), run.ID())
 		require.NoError(t, err)
 		assert.Equal(t, progress.MovesPlanned, report.MovesPlanned)
 		assert.Equal(t, progress.MovesDone, report.Moves)
@@ -373,17 +373,17 @@ func TestAnInterruptedRebalanceCountsItsMoves(t *testing.T) {
 // The last five reports are kept, newest first, even over a restart of the manager.
 func TestTheLastReportsAreKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
+		fc := newFakeCluster(t, 3)
 		var ids []string
 		for range 5 + 2 {
-			report, err := i.start().Wait(t.Context())
+			report, err := fc.start().Wait(t.Context())
 			require.NoError(t, err)
 			require.NoError(t, report.Err)
 			ids = append(ids, report.ID)
 			require.NoError(t, after(t.Context(), time.Second))
 		}
 		check := func() {
-			reports, err := i.cluster.Reports(t.Context())
+			reports, err := fc.cluster.Reports(t.Context())
 			require.NoError(t, err)
 			var found []string
 			for _, r := range reports {
@@ -392,16 +392,16 @@ func TestTheLastReportsAreKept(t *testing.T) {
 			}
 			want := []string{ids[6], ids[5], ids[4], ids[3], ids[2]}
 			assert.Equal(t, want, found)
-			_, err = i.cluster.Report(t.Context(), ids[0])
+			_, err = fc.cluster.Report(t.Context(), ids[0])
 			require.ErrorIs(t, err, ErrNoReport)
 		}
 		check()
-		i.close()
-		entries, err := i.store.List(t.Context(), "reports/")
+		fc.close()
+		entries, err := fc.store.List(t.Context(), "reports/")
 		require.NoError(t, err)
 		assert.Len(t, entries, 5)
-		i.open(4)
-		defer i.close()
+		fc.open(4)
+		defer fc.close()
 		check()
 	})
 }
@@ -409,21 +409,21 @@ func TestTheLastReportsAreKept(t *testing.T) {
 // The error of a stored report keeps all types that callers may test for.
 func TestTheErrorOfAReportOutlivesTheManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		i := newInterrupted(t, 3)
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc := newFakeCluster(t, 3)
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "open" {
 				return dcp.ErrSocketClosed
 			}
 			return nil
 		})
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Failed, report.Outcome)
-		i.close()
-		i.world.setGate(nil)
-		i.open(4)
-		defer i.close()
-		again, err := i.cluster.Report(t.Context(), report.ID)
+		fc.close()
+		fc.world.setGate(nil)
+		fc.open(4)
+		defer fc.close()
+		again, err := fc.cluster.Report(t.Context(), report.ID)
 		require.NoError(t, err)
 		assert.Equal(t, report.Cause, again.Cause)
 		assert.Equal(t, report.Err.Error(), again.Err.Error())
@@ -457,18 +457,18 @@ func (s *slowStore) CompareAndSet(ctx context.Context, key string, value []byte,
 func TestTheStateIsNotIdleBeforeTheReportIsStored(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
-		i := &interrupted{t: t, world: newFakeWorld(4), store: slow}
-		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
-		defer i.close()
-		i.addNode()
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: slow}
+		fc.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
+		defer fc.close()
+		fc.addNode()
 		slow.hold.Store(true)
-		run := i.start()
+		run := fc.start()
 		require.NoError(t, after(t.Context(), time.Second))
-		state, err := i.cluster.State(t.Context())
+		state, err := fc.cluster.State(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Rebalancing, state)
-		require.Equal(t, run, i.cluster.CurrentRun())
-		_, err = i.cluster.Rebalance(t.Context(), request)
+		require.Equal(t, run, fc.cluster.CurrentRun())
+		_, err = fc.cluster.Rebalance(t.Context(), request)
 		require.ErrorIs(t, err, ErrRebalanceRunning)
 		select {
 		case <-slow.release:
@@ -478,10 +478,10 @@ func TestTheStateIsNotIdleBeforeTheReportIsStored(t *testing.T) {
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Complete, report.Outcome)
-		state, err = i.cluster.State(t.Context())
+		state, err = fc.cluster.State(t.Context())
 		require.NoError(t, err)
 		require.Equal(t, Idle, state)
-		_, err = i.cluster.Report(t.Context(), run.ID())
+		_, err = fc.cluster.Report(t.Context(), run.ID())
 		require.NoError(t, err)
 	})
 }
@@ -490,15 +490,15 @@ func TestTheStateIsNotIdleBeforeTheReportIsStored(t *testing.T) {
 func TestAStoreThatHangsDoesNotHideTheOutcome(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
-		i := &interrupted{t: t, world: newFakeWorld(4), store: slow}
-		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
-		defer i.close()
-		i.addNode()
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: slow}
+		fc.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
+		defer fc.close()
+		fc.addNode()
 		slow.hold.Store(true)
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Complete, report.Outcome)
-		reports, err := i.cluster.Reports(t.Context())
+		reports, err := fc.cluster.Reports(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, report.ID, reports[0].ID, "this process knows it all the same")
 	})
@@ -508,26 +508,26 @@ func TestAStoreThatHangsDoesNotHideTheOutcome(t *testing.T) {
 func TestAFailureDoesNotWaitForTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow := &slowStore{Store: store.NewMemory(), release: make(chan struct{})}
-		i := &interrupted{t: t, world: newFakeWorld(4), store: slow}
-		i.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
-		i.addNode()
+		fc := &fakeCluster{t: t, world: newFakeWorld(4), store: slow}
+		fc.openWith(3, BucketConfig{VBuckets: 3, Replicas: 1})
+		fc.addNode()
 		slow.hold.Store(true)
-		i.world.setGate(func(_ context.Context, op fakeOp) error {
+		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What == "open" {
 				return errInjected
 			}
 			return nil
 		})
 		began := time.Now()
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Failed, report.Outcome)
 		assert.Less(t, time.Since(began), catalog.RecordLimit)
-		found, err := i.cluster.Report(t.Context(), report.ID)
+		found, err := fc.cluster.Report(t.Context(), report.ID)
 		require.NoError(t, err)
 		assert.Equal(t, report.Cause, found.Cause)
 		close(slow.release)
-		i.close() // waits for the record
+		fc.close() // waits for the record
 		_, _, err = slow.Get(t.Context(), "running")
 		assert.ErrorIs(t, err, store.ErrNotFound)
 	})

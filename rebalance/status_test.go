@@ -16,8 +16,8 @@ import (
 )
 
 func TestTheStatusDescribesMembersBucketsAndTheLastRebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		status, err := i.cluster.Status(t.Context())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Equal(t, Idle, status.State)
 		assert.Empty(t, status.Run)
@@ -41,10 +41,10 @@ func TestTheStatusDescribesMembersBucketsAndTheLastRebalance(t *testing.T) {
 		assert.Zero(t, b.Map.Lost+b.Map.Short)
 		assert.NotZero(t, b.Map.Moving, "n3 has nothing yet")
 
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		status, err = i.cluster.Status(t.Context())
+		status, err = fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		require.NotNil(t, status.LastReport)
 		assert.Equal(t, report.ID, status.LastReport.ID)
@@ -56,28 +56,28 @@ func TestTheStatusDescribesMembersBucketsAndTheLastRebalance(t *testing.T) {
 }
 
 func TestTheStatusListsHeldVBucketsUntilTheyAreRepaired(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		m, err := i.cluster.Map(t.Context(), "orders")
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		m, err := fc.cluster.Map(t.Context(), "orders")
 		require.NoError(t, err)
-		i.world.mu.Lock()
-		for _, node := range i.world.nodes {
+		fc.world.mu.Lock()
+		for _, node := range fc.world.nodes {
 			if c := node.copies[2]; c != nil {
 				c.state = mcbp.VBucketReplica // nobody is active
 			}
 		}
-		i.world.mu.Unlock()
+		fc.world.mu.Unlock()
 		silent := m[2].Replicas()[0]
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node != silent {
 				return nil
 			}
 			<-ctx.Done()
 			return context.Cause(ctx)
 		})
-		_, err = i.cluster.Janitor(t.Context())
+		_, err = fc.cluster.Janitor(t.Context())
 		require.NoError(t, err)
 		asked := time.Now()
-		status, err := i.cluster.Status(t.Context())
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Zero(t, time.Since(asked))
 		held := map[uint16]HeldVBucket{}
@@ -89,10 +89,10 @@ func TestTheStatusListsHeldVBucketsUntilTheyAreRepaired(t *testing.T) {
 		assert.Contains(t, held[2].Reason, "no answer from "+silent)
 		assert.NotEmpty(t, status.Buckets[0].Problems)
 
-		i.world.setGate(nil)
-		_, err = i.cluster.Janitor(t.Context())
+		fc.world.setGate(nil)
+		_, err = fc.cluster.Janitor(t.Context())
 		require.NoError(t, err)
-		status, err = i.cluster.Status(t.Context())
+		status, err = fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Empty(t, status.Buckets[0].Held)
 		assert.Empty(t, status.Buckets[0].Problems)
@@ -100,22 +100,22 @@ func TestTheStatusListsHeldVBucketsUntilTheyAreRepaired(t *testing.T) {
 }
 
 func TestRecentRunsCanBeLookedUpByID(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		assert.Nil(t, i.cluster.CurrentRun())
-		assert.Nil(t, i.cluster.Run("nobody"))
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		assert.Nil(t, fc.cluster.CurrentRun())
+		assert.Nil(t, fc.cluster.Run("nobody"))
 		var runs []*Run
 		for range 5 + 2 {
-			run := i.start()
-			assert.Equal(t, run, i.cluster.CurrentRun())
-			assert.Equal(t, run, i.cluster.Run(run.ID()))
+			run := fc.start()
+			assert.Equal(t, run, fc.cluster.CurrentRun())
+			assert.Equal(t, run, fc.cluster.Run(run.ID()))
 			_, err := run.Wait(t.Context())
 			require.NoError(t, err)
-			assert.Nil(t, i.cluster.CurrentRun())
+			assert.Nil(t, fc.cluster.CurrentRun())
 			runs = append(runs, run)
 		}
-		assert.Nil(t, i.cluster.Run(runs[0].ID()))
+		assert.Nil(t, fc.cluster.Run(runs[0].ID()))
 		for _, run := range runs[1:] {
-			again := i.cluster.Run(run.ID())
+			again := fc.cluster.Run(run.ID())
 			require.Equal(t, run, again)
 			report, err := again.Wait(t.Context())
 			require.NoError(t, err)
@@ -126,18 +126,18 @@ func TestRecentRunsCanBeLookedUpByID(t *testing.T) {
 
 // A retry is in the status with the time that is left.
 func TestTheStatusShowsTheRetry(t *testing.T) {
-	inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, i *interrupted) {
-		i.failTakeovers()
-		report := i.failed()
+	inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, fc *fakeCluster) {
+		fc.failTakeovers()
+		report := fc.failed()
 		require.NoError(t, after(t.Context(), 20*time.Second))
-		status, err := i.cluster.Status(t.Context())
+		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		require.NotNil(t, status.Retry)
 		assert.Equal(t, RetryPending, status.Retry.State)
 		assert.Equal(t, report.ID, status.Retry.RebalanceID)
 		assert.InDelta(t, 40, float64(status.Retry.RetryAfter), 1)
-		require.NoError(t, i.cluster.CancelRetry(t.Context()))
-		status, err = i.cluster.Status(t.Context())
+		require.NoError(t, fc.cluster.CancelRetry(t.Context()))
+		status, err = fc.cluster.Status(t.Context())
 		require.NoError(t, err)
 		assert.Nil(t, status.Retry)
 	})
@@ -145,21 +145,21 @@ func TestTheStatusShowsTheRetry(t *testing.T) {
 
 // A frozen node is named within the limit; the others' copies are there all the same, and nothing is changed.
 func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		chain := i.chains()[2]
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		chain := fc.chains()[2]
 		var asked []string
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node == chain[0] {
 				<-ctx.Done()
 				return errors.New("it hangs")
 			}
-			i.world.mu.Lock()
-			defer i.world.mu.Unlock()
+			fc.world.mu.Lock()
+			defer fc.world.mu.Unlock()
 			asked = append(asked, op.What)
 			return nil
 		})
 		began := time.Now()
-		e, err := i.cluster.Explain(t.Context(), "orders", 2)
+		e, err := fc.cluster.Explain(t.Context(), "orders", 2)
 		require.NoError(t, err)
 		assert.LessOrEqual(t, time.Since(began), 3*time.Second)
 		assert.False(t, e.Served)
@@ -171,22 +171,22 @@ func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
 		assert.NotEmpty(t, e.Copies[1].History)
 		_, err = json.Marshal(e)
 		require.NoError(t, err)
-		i.world.mu.Lock()
+		fc.world.mu.Lock()
 		assert.Subset(t, []string{"look", "history", "seqno"}, asked)
-		i.world.mu.Unlock()
-		i.world.setGate(nil)
+		fc.world.mu.Unlock()
+		fc.world.setGate(nil)
 
-		_, err = i.cluster.Explain(t.Context(), "orders", 8)
+		_, err = fc.cluster.Explain(t.Context(), "orders", 8)
 		var none *NoSuchVBucketError
 		require.ErrorAs(t, err, &none)
-		_, err = i.cluster.Explain(t.Context(), "none", 8)
+		_, err = fc.cluster.Explain(t.Context(), "none", 8)
 		require.ErrorIs(t, err, store.ErrNotFound)
 	})
 }
 
 func TestMetricsFollowARebalance(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		now := func() map[string]float64 { return inspecttest.Figures(t, i.cluster.inspector.Meter) }
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		now := func() map[string]float64 { return inspecttest.Figures(t, fc.cluster.inspector.Meter) }
 		idle := now()
 		assert.Zero(t, idle["rebalance_in_progress "])
 		assert.Zero(t, idle["rebalance_progress_ratio "])
@@ -198,13 +198,13 @@ func TestMetricsFollowARebalance(t *testing.T) {
 		assert.InDelta(t, 1, idle["janitor_runs_total repaired"], 0, "of the bucket's creation")
 		assert.Positive(t, idle["janitor_fixes_total state"])
 
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.What == "takeover" {
 				return after(ctx, time.Minute)
 			}
 			return nil
 		})
-		run := i.start()
+		run := fc.start()
 		require.NoError(t, after(t.Context(), 10*time.Second))
 		p := run.now()
 		require.NotEmpty(t, p.InFlight)

@@ -88,32 +88,32 @@ func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 
 // Members that are no servers may have copies from after the store was copied. Only opening the bucket there shows them.
 func TestABucketThatWasOnlyOpenedToLookForCopiesIsDeletedAgain(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.close()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.close()
 		for _, node := range []string{"n0", "n1", "n2", "n3"} {
-			i.world.restart(node)
+			fc.world.restart(node)
 		}
-		ops := i.journal()
-		i.open(3)
-		require.NoError(t, i.janitor().Problem())
+		ops := fc.journal()
+		fc.open(3)
+		require.NoError(t, fc.janitor().Problem())
 		created := slices.ContainsFunc(ops(), func(op fakeOp) bool { return op.Node == "n3" && op.What == "create bucket" })
 		assert.True(t, created, "the node was searched for copies")
-		i.world.mu.Lock()
-		defer i.world.mu.Unlock()
-		assert.False(t, i.world.nodes["n3"].exists)
-		assert.True(t, i.world.nodes["n0"].exists)
+		fc.world.mu.Lock()
+		defer fc.world.mu.Unlock()
+		assert.False(t, fc.world.nodes["n3"].exists)
+		assert.True(t, fc.world.nodes["n0"].exists)
 	})
 }
 
 // The restart of a node breaks off the janitor. Its next run finds the bucket that the first one has opened.
 func TestACancelledSearchForCopiesLeavesNoBucket(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.close()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.close()
 		for _, node := range []string{"n0", "n1", "n2", "n3"} {
-			i.world.restart(node)
+			fc.world.restart(node)
 		}
 		ended := make(chan error, 10)
-		i.world.setGate(func(ctx context.Context, op fakeOp) error {
+		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			if op.Node != "n3" || op.What != "query" {
 				return nil
 			}
@@ -121,14 +121,14 @@ func TestACancelledSearchForCopiesLeavesNoBucket(t *testing.T) {
 			ended <- ctx.Err()
 			return ctx.Err()
 		})
-		i.open(3)
+		fc.open(3)
 		synctest.Wait()
-		i.world.setGate(nil)
-		i.world.restart("n0")
+		fc.world.setGate(nil)
+		fc.world.restart("n0")
 		require.ErrorIs(t, <-ended, context.Canceled)
-		require.NoError(t, i.janitor().Problem())
-		i.world.mu.Lock()
-		defer i.world.mu.Unlock()
-		assert.False(t, i.world.nodes["n3"].exists)
+		require.NoError(t, fc.janitor().Problem())
+		fc.world.mu.Lock()
+		defer fc.world.mu.Unlock()
+		assert.False(t, fc.world.nodes["n3"].exists)
 	})
 }

@@ -18,25 +18,25 @@ import (
 )
 
 // newCopies is how many copies a rebalance has to build.
-func (i *interrupted) newCopies() (copies uint64) {
-	i.t.Helper()
-	for _, move := range i.plan().Buckets[0].Moves {
+func (fc *fakeCluster) newCopies() (copies uint64) {
+	fc.t.Helper()
+	for _, move := range fc.plan().Buckets[0].Moves {
 		copies += uint64(len(lists.Exclude(move.New, move.Old...)))
 	}
 	return copies
 }
 
 func TestARebalanceKeepsToItsBytesPerSecond(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		const rate = 10_000
-		copies := i.newCopies()
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: rate}))
-		assert.Equal(t, Throttle{BytesPerSecond: rate}, i.cluster.Throttle())
+		copies := fc.newCopies()
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: rate}))
+		assert.Equal(t, Throttle{BytesPerSecond: rate}, fc.cluster.Throttle())
 		began := time.Now()
-		run := i.start()
+		run := fc.start()
 		for {
 			actortest.Elapse(time.Second)
-			carried := i.cluster.router.Carried()
+			carried := fc.cluster.router.Carried()
 			// The moves of a vbucket or two are under way, with up to two new copies each.
 			require.LessOrEqual(t, carried, uint64(rate*(time.Since(began).Seconds()+1))+4*100*documentBytes)
 			if run.ended() {
@@ -46,13 +46,13 @@ func TestARebalanceKeepsToItsBytesPerSecond(t *testing.T) {
 		report, err := run.Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		assert.Equal(t, copies*100*documentBytes, i.cluster.router.Carried(), "new copies, and nothing else")
+		assert.Equal(t, copies*100*documentBytes, fc.cluster.router.Carried(), "new copies, and nothing else")
 		assert.Equal(t, copies*100*documentBytes, run.now().Bytes.Done)
 		took := report.Ended.Sub(report.Started).Seconds()
 		assert.Greater(t, took, float64(copies-4)*100*documentBytes/rate)
 		assert.Less(t, took, float64(copies+4)*100*documentBytes/rate)
-		i.requireRecovery()
-		for node, r := range i.world.replications {
+		fc.requireRecovery()
+		for node, r := range fc.world.replications {
 			assert.Empty(t, r.counted, "into %s nothing is counted any more", node)
 		}
 	})
@@ -60,17 +60,17 @@ func TestARebalanceKeepsToItsBytesPerSecond(t *testing.T) {
 
 func TestAThrottleCanBeChangedDuringARebalance(t *testing.T) {
 	long.Only(t)
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		begun := i.slowDown()
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1}))
-		run := i.start()
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		begun := fc.slowDown()
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1}))
+		run := fc.start()
 		actortest.Elapse(time.Hour)
 		require.Equal(t, 1, begun(), "a day to wait for the next")
 		assert.Equal(t, 1, run.now().MovesDone)
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
 		actortest.Elapse(500 * time.Millisecond)
 		require.Greater(t, begun(), 1)
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1}))
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1}))
 		actortest.Elapse(time.Hour)
 		done := run.now().MovesDone
 		require.Less(t, done, run.now().MovesPlanned)
@@ -79,18 +79,18 @@ func TestAThrottleCanBeChangedDuringARebalance(t *testing.T) {
 		stopping := time.Now()
 		require.NoError(t, run.Stop(t.Context()))
 		assert.LessOrEqual(t, time.Since(stopping), 10*time.Second, "it can be stopped meanwhile")
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{}))
-		i.requireRecovery()
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{}))
+		fc.requireRecovery()
 	})
 }
 
 // Moves are few and far between then. Each is shown with its step and what it waits for from the beginning.
 func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 	long.Only(t)
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		i.slowDown()
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1000}))
-		run, seen := i.start(), map[uint16]bool{}
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		fc.slowDown()
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1000}))
+		run, seen := fc.start(), map[uint16]bool{}
 		for !run.ended() {
 			for _, move := range run.now().InFlight {
 				seen[move.VB] = true
@@ -104,12 +104,12 @@ func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 }
 
 func TestARebalanceKeepsToItsMovesPerNode(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.NoError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
-		i.world.setGate(func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Millisecond) })
-		events := i.cluster.Events().Subscribe(1000)
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: 1}))
+		fc.world.setGate(func(ctx context.Context, _ fakeOp) error { return after(ctx, time.Millisecond) })
+		events := fc.cluster.Events().Subscribe(1000)
 		defer events.Close()
-		report, err := i.start().Wait(t.Context())
+		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		type span struct {
@@ -139,10 +139,10 @@ func TestARebalanceKeepsToItsMovesPerNode(t *testing.T) {
 }
 
 func TestANegativeThrottleIsRefused(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		require.EqualError(t, i.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: -1}), "rebalance: Throttle.MovesPerNode is -1")
-		require.EqualError(t, i.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: -5}), "rebalance: Throttle.BytesPerSecond is -5")
-		assert.Equal(t, Throttle{}, i.cluster.Throttle())
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		require.EqualError(t, fc.cluster.SetThrottle(t.Context(), Throttle{MovesPerNode: -1}), "rebalance: Throttle.MovesPerNode is -1")
+		require.EqualError(t, fc.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: -5}), "rebalance: Throttle.BytesPerSecond is -5")
+		assert.Equal(t, Throttle{}, fc.cluster.Throttle())
 		_, err := settings.Check(Config{Nodes: []Node{fakeNodeNamed(0)}, Throttle: Throttle{BytesPerSecond: -5}})
 		require.EqualError(t, err, "rebalance: Config.Throttle.BytesPerSecond is -5")
 	})
@@ -156,13 +156,13 @@ func TestAThrottleNeverExceedsTheSchedule(t *testing.T) {
 
 // A killed rebalance may have left vbuckets tracked.
 func TestARebalanceOnlyCountsItsOwnTraffic(t *testing.T) {
-	inFakeCluster(t, func(t *testing.T, i *interrupted) {
-		for _, r := range i.world.replications {
+	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		for _, r := range fc.world.replications {
 			r.TrackTraffic([]uint16{0, 1, 2, 3, 4, 5, 6, 7})
 		}
-		_, err := i.start().Wait(t.Context())
+		_, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
-		for node, r := range i.world.replications {
+		for node, r := range fc.world.replications {
 			assert.Empty(t, r.counted, node)
 		}
 	})
