@@ -79,7 +79,7 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 	case r.DryRun:
 		c.Step(fmt.Sprintf("would restore %d documents from backup %d; nothing was changed", r.Restored, r.Backup))
 	case succeeded:
-		c.Step(fmt.Sprintf("restored %d documents from backup %d; replicas and disks have them", r.Restored, r.Backup))
+		c.Step(fmt.Sprintf("restored %d documents from backup %d; all copies have them", r.Restored, r.Backup))
 	default:
 		c.Step(fmt.Sprintf("the restore is incomplete: wrote %d documents from backup %d", r.Restored, r.Backup))
 	}
