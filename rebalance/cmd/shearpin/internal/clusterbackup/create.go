@@ -191,7 +191,7 @@ func settingsIn(status client.Status) *settings {
 		if b.Kind == cluster.Persistent { // the default, which a manager of 6da424b9 would refuse as an unknown field
 			b.Kind = ""
 		}
-		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: client.Bucket{
+		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Backend: b.Backend, Bucket: client.Bucket{
 			Name: b.Name, VBuckets: b.VBuckets, Replicas: &b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
 			Kind: b.Kind,
 		}})

@@ -49,6 +49,8 @@ type bucket struct {
 
 	UUID       string                    `json:"uuid"`
 	Compaction *cluster.BucketCompaction `json:"compaction,omitempty"`
+	// Backend is only saved for a warning, because the control API can't choose it.
+	Backend string `json:"backend,omitempty"`
 }
 
 func (s *settings) has(uuid string) bool {

@@ -287,6 +287,10 @@ func (j *Job) adapt(b *planned, status cluster.Status, filled []string) {
 			b.QuotaBytes = has.QuotaBytes
 		}
 	}
+	if b.Backend != "" && (b.existing == nil || b.replaces || b.existing.Backend != b.Backend) {
+		j.Warn(fmt.Sprintf("%q had the storage back end %s, but is restored with Couchstore, because the control API can't create buckets with another one",
+			b.Name, b.Backend))
+	}
 	b.Directory = afterDeletion.ReplaceAllString(b.Directory, "")
 }
 
