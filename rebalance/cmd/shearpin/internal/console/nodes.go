@@ -70,7 +70,7 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 func (c *Console) Down(s rebalance.Status) {
 	outages := trouble.Outage(s)
 	c.lines(trouble.Texts(outages))
-	for _, remedy := range s.Advice {
+	for _, remedy := range trouble.Advice(s) {
 		c.Step(way(remedy))
 	}
 	for _, outage := range outages {

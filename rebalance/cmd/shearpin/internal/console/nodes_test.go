@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -89,6 +91,16 @@ func TestStatusSaysWhatToDoAboutNodesThatAreDown(t *testing.T) {
 }
 
 // A rebalance of some buckets does not empty a node. Whoever is told that it did switches the node off.
+func TestAdviceToRebalanceNamesWhyAnEngineRefusedABucket(t *testing.T) {
+	refused := &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: "the files are too new"}
+	var out strings.Builder
+	New(&out, false).Down(rebalance.Status{
+		LastReport: &rebalance.Report{Outcome: rebalance.Failed, Cause: cluster.Causes(fmt.Errorf("node n1: %w", refused))},
+		Advice:     []rebalance.Remedy{{Text: "Rebuild the replicas", Command: "shearpin rebalance"}},
+	})
+	assert.Regexp(t, `\AFirst fix why an engine refused to load a bucket, or the rebalance will fail again: the files are too new\nRebuild .* shearpin rebalance\n\z`, out.String())
+}
+
 func TestANodeThatHasDataOfOtherBucketsHasNotLeft(t *testing.T) {
 	var out strings.Builder
 	New(&out, false).Removed([]string{"n1", "n2"}, []rebalance.BucketStatus{

@@ -4,8 +4,10 @@ package trouble
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -106,7 +108,7 @@ type Report struct {
 
 // Of reads a whole status, and the replications that are not up. It also puts into sentences what the terminal shows in tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
-	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, s.Advice...)}
+	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
 	down, others := missed(s.Status), s.Status
 	others.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(down, n.Node) })
 	for _, outage := range Outage(s.Status) {
@@ -144,6 +146,28 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		return slices.Index(mostUrgentFirst, a.Level) - slices.Index(mostUrgentFirst, b.Level)
 	})
 	return r
+}
+
+// Advice returns the manager's advice. If that is a rebalance, it begins with what must be fixed first.
+func Advice(s cluster.Status) []cluster.Remedy {
+	if slices.ContainsFunc(s.Advice, func(r cluster.Remedy) bool { return strings.HasPrefix(r.Command, advice.Unfinished().Command) }) {
+		return append(fixEngineFirst(s.LastReport), s.Advice...)
+	}
+	return s.Advice
+}
+
+// fixEngineFirst returns advice if a rebalance has failed because an engine refused to load a bucket, as 7.6 does with the files of 8.0. Reports only
+// have the texts of their causes.
+func fixEngineFirst(last *cluster.Report) []cluster.Remedy {
+	if last == nil {
+		return nil
+	}
+	for _, cause := range last.Cause {
+		if request, why, found := strings.Cut(cause, mcbp.StatusNotStored.Error()+": "); found && strings.Contains(request, mcbp.OpCreateBucket.String()) {
+			return []cluster.Remedy{{Text: "First fix why an engine refused to load a bucket, or the rebalance will fail again: " + why}}
+		}
+	}
+	return nil
 }
 
 func (r *Report) add(found ...Finding) { r.Findings = append(r.Findings, found...) }
@@ -237,6 +261,9 @@ func (r *Report) rebalance(s cluster.Status) {
 		}
 		r.add(Finding{Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
 			last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned)})
+		if free {
+			r.Advice = fixEngineFirst(last)
+		}
 		if free && leaving != nil {
 			r.advise(advice.Advice{Text: "To empty " + advice.And(leaving) + ", enter the same command again"})
 		} else if free {
