@@ -14,8 +14,8 @@ type abortMoveCommand struct {
 	VB     uint16 `arg:"" name:"vbucket" help:"The vbucket."`
 }
 
-func (c *abortMoveCommand) run(_ []string, s streams) int {
+func (c *abortMoveCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Move, error) {
 		return api.AbortMove(ctx, client.Current, client.Move{Bucket: c.Bucket, VB: c.VB})
-	}, saying[client.Move]("aborted the move of vb %d of %s; the others continue", c.VB, c.Bucket))
+	}, fixedText[client.Move]("aborted the move of vb %d of %s; the others continue", c.VB, c.Bucket))
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
@@ -23,7 +22,7 @@ type addBackCommand struct {
 	managerFlags
 
 	Node            string         `arg:"" help:"The node."`
-	DiscardDiverged bool           `help:"Let the next rebalance delete this node's diverged copies, which hold writes that were not replicated before the failover. It saves those writes first. Without this flag, such a rebalance is refused."`
+	DiscardDiverged bool           `help:"${discard_diverged}"`
 	Timeout         *time.Duration `help:"Wait this long for the node to answer and its copies to be ready (2m, with --while-loading)."`
 	WhileLoading    bool           `help:"After the timeout, wait again as long as the node makes progress in loading its data."`
 	NoWait          bool           `help:"Fail at once if the node does not answer, and do not wait for its copies."`
@@ -34,17 +33,17 @@ func (c *addBackCommand) validate() error {
 		c.Timeout, c.WhileLoading = new(2*time.Minute), true
 	}
 	if *c.Timeout <= 0 || *c.Timeout > longestAddBack {
-		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: fmt.Sprintf("must be more than 0, and at most %v", longestAddBack)}
+		return badFlag("--timeout", c.Timeout, fmt.Sprintf("must be more than 0, and at most %v", longestAddBack))
 	}
 	return c.managerFlags.validate()
 }
 
-func (c *addBackCommand) run(_ []string, s streams) int {
+func (c *addBackCommand) run(s streams) int {
 	request := client.AddBack{DiscardDiverged: c.DiscardDiverged}
 	if !c.NoWait {
 		request.WaitSeconds = c.Timeout.Seconds()
 		if !c.JSON {
-			defer time.AfterFunc(silentFor, func() { fmt.Fprintf(s.err, "waiting for %s, for up to %v\n", c.Node, *c.Timeout) }).Stop()
+			defer time.AfterFunc(quietPeriod, func() { fmt.Fprintf(s.err, "waiting for %s, for up to %v\n", c.Node, *c.Timeout) }).Stop()
 		}
 	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.AddedBack, error) {
@@ -61,14 +60,14 @@ func (c *addBackCommand) addBack(ctx context.Context, api *client.Client, reques
 		if c.NoWait || !c.WhileLoading || !errors.As(err, new(*client.Problem)) {
 			return done, err
 		}
-		status, unknown := api.Status(ctx)
+		status, statusErr := api.Status(ctx)
 		loading := "" // the end of a warm-up is progress too
 		for _, n := range status.Nodes {
 			if n.Node == c.Node && n.Problem == rebalance.NodeWarmingUp {
 				loading = n.Reason
 			}
 		}
-		if unknown != nil || !watch.Advanced(loading) {
+		if statusErr != nil || !watch.Advanced(loading) {
 			return done, err
 		}
 		if loading != "" && !c.JSON {

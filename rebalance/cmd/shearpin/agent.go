@@ -46,16 +46,16 @@ type replicating struct {
 }
 
 // run replicates until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
-func (c *agentCommand) run(_ []string, s streams) int {
+func (c *agentCommand) run(s streams) int {
 	if c.Check {
 		_, warnings, err := config.CheckAgent(c.Config)
-		return checked(c.Config, warnings, err, s)
+		return reportCheck(c.Config, warnings, err, s)
 	}
 	file, err := config.LoadAgent(c.Config)
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	return work(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.replicate(file, log, level, s) })
+	return runService(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.replicate(file, log, level, s) })
 }
 
 func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *slog.LevelVar, s streams) error {
@@ -110,7 +110,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 		}
 	}
 	endMonitoring()
-	return errors.Join(err, closeWithin(overtime, "agent", agent.Close, s))
+	return errors.Join(err, closeWithin(shutdownTimeout, "agent", agent.Close, s))
 }
 
 // reload reads the configuration again and applies what can change while the agent runs. A file with mistakes changes nothing. first is the
@@ -187,7 +187,7 @@ func monitor(file *config.Agent, agent *rebalance.Agent, registry *prometheus.Re
 		web.Answer(w, http.StatusOK, struct {
 			Status string `json:"status"`
 			rebalance.AgentStatus
-		}{"ok", agent.Status()}) //nolint:contextcheck // it has a limit of its own
+		}{"ok", agent.Status()}) //nolint:contextcheck // it has its own timeout
 	})
 	server := web.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if status, err := web.Check(r, web.Callers{AnyHost: c.Remote()}); err != nil {

@@ -65,7 +65,7 @@ func TestOnlyItsOwnerOpensAnAgentsSocket(t *testing.T) {
 }
 
 // An agent whose node and managers are away can be looked at, and reads its configuration again.
-func TestAnAgentOnItsOwn(t *testing.T) {
+func TestAnAgentRunsWithoutAManager(t *testing.T) {
 	dir := t.TempDir()
 	file, up := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "up")
 	const text = "node: n1\nengine: 127.0.0.1:1\nlisten: 127.0.0.1:0\nstate: a.state\nmonitoring: {listen: \"127.0.0.1:0\"}\n"

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -15,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
@@ -98,39 +96,35 @@ type transferFlags struct {
 	JSON    bool          `name:"json" help:"Print the result as JSON on standard output."`
 }
 
-// leastRate is the lowest rate limit. Below it, a node could disconnect a reader that is pausing after a large document.
-const leastRate = 256 << 10
+// minRate is the lowest rate limit. Below it, a node could disconnect a reader that is pausing after a large document.
+const minRate = 256 << 10
 
 func (f *transferFlags) check(bucket string) error {
-	if f.Rate != 0 && f.Rate < leastRate {
-		return &demo.FlagError{Flag: "--rate", Value: config.Bytes(f.Rate).String(), Why: "must be at least 256KiB/s, or 0 for no limit"}
+	if f.Rate != 0 && f.Rate < minRate {
+		return badFlag("--rate", config.Bytes(f.Rate).String(), "must be at least 256KiB/s, or 0 for no limit")
 	}
 	return f.accessFlags.check(bucket, f.Timeout)
 }
 
-// firstMapLimit is how long the nodes may take to send the bucket's map. A mistyped address shouldn't take the whole timeout.
-const firstMapLimit = 30 * time.Second
+// firstMapTimeout is how long the nodes may take to send the bucket's map. A mistyped address shouldn't take the whole timeout.
+const firstMapTimeout = 30 * time.Second
 
 // transfer runs work on a bucket, and returns the exit status. The first signal cancels it.
 func (f *transferFlags) transfer(bucket string, s streams, work func(context.Context, backup.Access) int) int {
 	ctx, done := interruptible(s)
 	defer done()
-	options, err := f.options(ctx, bucket, min(f.Timeout, firstMapLimit))
+	options, err := f.options(ctx, bucket, min(f.Timeout, firstMapTimeout))
 	if err != nil {
-		(&managerFlags{JSON: f.JSON}).tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, f.JSON, s)
 	}
 	return work(ctx, backup.Access{Nodes: (*route.Options)(&options), Timeout: f.Timeout, Rate: int64(f.Rate)})
 }
 
-// findBucket fails if the nodes deny having the bucket.
-func findBucket(ctx context.Context, a backup.Access) error {
+// probeBucket is [findBucket] for a backup or restore.
+func probeBucket(ctx context.Context, a backup.Access) error {
 	probe := kvclient.New(kvclient.Options(*a.Nodes))
 	defer probe.Close()
-	if lacksBucket(ctx, probe) {
-		return fmt.Errorf("none of the reachable nodes has the bucket %q", a.Nodes.Bucket)
-	}
-	return nil
+	return findBucket(ctx, probe, a.Nodes.Bucket)
 }
 
 // progressOn shows progress on standard error.
@@ -139,13 +133,13 @@ func progressOn(s streams) backup.Progress {
 	return func(text string, total int) backup.Task { return screen.Begin(text, total) }
 }
 
-// conclude prints what a command has done and why it has failed, and returns the exit status. With JSON, both are in one object. result is nil if
-// nothing was done.
-func conclude[T any](s streams, asJSON bool, name string, result *T, show func(*console.Console, T), err error) int {
+// conclude prints what a command has done and why it has failed, and returns the exit status. With JSON, both are in one object. The result
+// only counts if the work has begun.
+func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, show func(*console.Console, T), err error) int {
 	answer := map[string]any{}
-	if result != nil {
+	if begun {
 		if answer[name] = result; !asJSON {
-			show(console.New(s.out, isTerminal(s.out)), *result)
+			show(console.New(s.out, isTerminal(s.out)), result)
 		}
 	}
 	status := exitComplete
@@ -164,9 +158,9 @@ func conclude[T any](s streams, asJSON bool, name string, result *T, show func(*
 func (c *scheduleFlags) validate() error {
 	switch {
 	case c.FullAfter < 0:
-		return &demo.FlagError{Flag: "--full-after", Value: c.FullAfter.String(), Why: "must not be negative"}
+		return badFlag("--full-after", c.FullAfter, "must not be negative")
 	case c.Keep < 0:
-		return &demo.FlagError{Flag: "--keep", Value: strconv.Itoa(c.Keep), Why: "must not be negative"}
+		return badFlag("--keep", c.Keep, "must not be negative")
 	}
 	return nil
 }
@@ -175,7 +169,7 @@ func (c *backupCreateCommand) validate() error {
 	return cmp.Or(c.scheduleFlags.validate(), c.folderArgument.validate(), c.check(c.Bucket))
 }
 
-func (c *backupCreateCommand) run(_ []string, s streams) int {
+func (c *backupCreateCommand) run(s streams) int {
 	return c.transfer(c.Bucket, s, func(ctx context.Context, from backup.Access) int {
 		job := &clusterbackup.Job{Folder: c.Folder, Access: from, Progress: progressOn(s), Warn: warnOn(s)}
 		if c.Config != "" || len(c.Node) == 0 {
@@ -184,22 +178,18 @@ func (c *backupCreateCommand) run(_ []string, s streams) int {
 			}
 		}
 		var made backup.Created
-		err := findBucket(ctx, from)
+		err := probeBucket(ctx, from)
 		if err == nil {
 			made, err = job.CreateOne(ctx, c.Bucket, c.schedule())
 		}
 		if job.Manager != nil {
 			clusterbackup.Report(ctx, job.Manager, c.Bucket, made, err, job.Warn)
 		}
-		result := &made
-		if made.Number == 0 {
-			result = nil
-		}
-		return conclude(s, c.JSON, "result", result, (*console.Console).BackupCreated, err)
+		return conclude(s, c.JSON, "result", made, made.Number != 0, (*console.Console).BackupCreated, err)
 	})
 }
 
-func (c *backupListCommand) run(_ []string, s streams) int { return c.each(s, backup.List) }
+func (c *backupListCommand) run(s streams) int { return c.each(s, backup.List) }
 
 // each prints the backups in the folder of a bucket, or in those of all buckets of a cluster.
 func (c *backupListCommand) each(s streams, list func(ctx context.Context, folder string) ([]backup.Summary, error)) int {
@@ -214,14 +204,10 @@ func (c *backupListCommand) each(s streams, list func(ctx context.Context, folde
 		some, failed := list(ctx, folder)
 		all, err = append(all, some...), errors.Join(err, failed)
 	}
-	result := &all
-	if all == nil {
-		result = nil
-	}
-	return conclude(s, c.JSON, "backups", result, (*console.Console).Backups, err)
+	return conclude(s, c.JSON, "backups", all, all != nil, (*console.Console).Backups, err)
 }
 
-func (c *backupCheckCommand) run(_ []string, s streams) int {
+func (c *backupCheckCommand) run(s streams) int {
 	return c.each(s, func(ctx context.Context, folder string) ([]backup.Summary, error) {
 		all, err := backup.Check(ctx, folder, progressOn(s))
 		has := func(state string) bool {
@@ -260,7 +246,7 @@ func (f *sourceFlags) validate() error {
 	}
 	switch {
 	case f.Backup != nil && *f.Backup < 1:
-		return &demo.FlagError{Flag: "--backup", Value: strconv.Itoa(*f.Backup), Why: "must be 1 or more"}
+		return badFlag("--backup", *f.Backup, "must be 1 or more")
 	case slices.Contains(f.Key, ""), slices.Contains(f.Prefix, ""): // probably an unset variable, and a prefix would select everything
 		return errors.New("--key and --prefix must not be empty")
 	}
@@ -269,7 +255,7 @@ func (f *sourceFlags) validate() error {
 
 func checkCollection(flag, name string) error {
 	if strings.Count(name, ".") != 1 {
-		return &demo.FlagError{Flag: flag, Value: name, Why: "must be SCOPE.COLLECTION, such as _default._default"}
+		return badFlag(flag, name, "must be SCOPE.COLLECTION, such as _default._default")
 	}
 	return nil
 }
@@ -279,11 +265,11 @@ func warnOn(s streams) func(text string) {
 	return func(text string) { fmt.Fprintln(s.err, "warning:", printable.Line(text)) }
 }
 
-func (f *sourceFlags) source(args []string, s streams) (backup.Source, error) {
+func (f *sourceFlags) source(s streams) (backup.Source, error) {
 	from := backup.Source{
 		Folder: f.Folder, Collections: f.Collection, Keys: map[string]bool{}, Prefixes: f.Prefix, SkipDamaged: f.SkipDamaged, Warn: warnOn(s),
 	}
-	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced the invalid bytes
+	if hasInvalidUTF8(s.args) {
 		return from, errors.New("arguments must be UTF-8; pass binary keys with --keys-file")
 	}
 	if f.Backup != nil {
@@ -325,16 +311,15 @@ func readKeys(path string) ([]string, error) {
 	return keys, nil
 }
 
-func (c *backupShowCommand) run(args []string, s streams) int {
-	from, err := c.source(args, s)
+func (c *backupShowCommand) run(s streams) int {
+	from, err := c.source(s)
 	if err != nil {
-		(&managerFlags{JSON: c.JSON}).tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, c.JSON, s)
 	}
 	ctx, done := interruptible(s)
 	defer done()
 	if err := backup.Show(ctx, from, s.out); err != nil {
-		return conclude[any](s, c.JSON, "", nil, nil, err)
+		return conclude[any](s, c.JSON, "", nil, false, nil, err)
 	}
 	return exitComplete
 }
@@ -353,25 +338,21 @@ func (c *backupRestoreCommand) validate() (err error) {
 	return cmp.Or(err, c.sourceFlags.validate(), c.check(c.Bucket))
 }
 
-func (c *backupRestoreCommand) run(args []string, s streams) int {
-	from, err := c.source(args, s)
+func (c *backupRestoreCommand) run(s streams) int {
+	from, err := c.source(s)
 	if err == nil && c.Into != nil && len(from.Collections) != 1 {
 		err = errors.New("--into needs exactly one --collection")
 	}
 	if err != nil {
-		(&managerFlags{JSON: c.JSON}).tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, c.JSON, s)
 	}
 	return c.transfer(c.Bucket, s, func(ctx context.Context, to backup.Access) int {
 		var done backup.Restored
-		err := findBucket(ctx, to)
+		err := probeBucket(ctx, to)
 		if err == nil {
 			done, err = backup.Restore(ctx, from, to, c.policy, progressOn(s))
 		}
-		result := &done
-		if done.Backup == 0 {
-			result = nil
-		}
-		return conclude(s, c.JSON, "result", result, func(screen *console.Console, done backup.Restored) { screen.BackupRestored(done, err == nil) }, err)
+		show := func(screen *console.Console, done backup.Restored) { screen.BackupRestored(done, err == nil) }
+		return conclude(s, c.JSON, "result", done, done.Backup != 0, show, err)
 	})
 }

@@ -45,11 +45,7 @@ func runJob[T any](
 			defer job.Manager.Close()
 		}
 		done, err := work(ctx, job)
-		result := &done
-		if done.Buckets == nil && done.Settings.IsZero() {
-			result = nil
-		}
-		return conclude(s, f.JSON, "result", result, show, err)
+		return conclude(s, f.JSON, "result", done, done.Buckets != nil || !done.Settings.IsZero(), show, err)
 	})
 }
 
@@ -57,14 +53,14 @@ func (c *backupCreateClusterCommand) validate() error {
 	return cmp.Or(c.scheduleFlags.validate(), c.clusterFlags.validate())
 }
 
-func (c *backupCreateClusterCommand) run(_ []string, s streams) int {
+func (c *backupCreateClusterCommand) run(s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterBackedUp,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Created], error) {
-			return job.Create(ctx, c.manager().found(), c.schedule())
+			return job.Create(ctx, c.manager().configFile(), c.schedule())
 		})
 }
 
-func (c *backupRestoreClusterCommand) run(_ []string, s streams) int {
+func (c *backupRestoreClusterCommand) run(s streams) int {
 	return runJob(&c.clusterFlags, s, (*console.Console).ClusterRestored,
 		func(ctx context.Context, job *clusterbackup.Job) (clusterbackup.Result[backup.Restored], error) {
 			return job.Restore(ctx, c.Cluster, c.DryRun)

@@ -13,7 +13,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -34,7 +33,7 @@ type bucketsCommand struct {
 
 type bucketsListCommand struct{ managerFlags }
 
-func (c *bucketsListCommand) run(_ []string, s streams) int {
+func (c *bucketsListCommand) run(s streams) int {
 	if c.JSON {
 		return call(&c.managerFlags, s, (*client.Client).Buckets, nil)
 	}
@@ -47,7 +46,7 @@ type bucketsMapCommand struct {
 	Name string `arg:"" help:"The bucket."`
 }
 
-func (c *bucketsMapCommand) run(_ []string, s streams) int {
+func (c *bucketsMapCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (vbmap.Map, error) {
 		return api.Map(ctx, c.Name)
 	}, (*console.Console).Map)
@@ -63,18 +62,18 @@ type bucketsCreateCommand struct {
 	QuotaMiB  int64        `name:"quota-mib" hidden:"" help:"The same in MiB."`
 	Directory string       `placeholder:"DIR" help:"Where each node stores the bucket, as a path on that node."`
 
-	Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (the default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
-	Eviction rebalance.Eviction   `placeholder:"POLICY" help:"value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. If ephemeral: fail_new_data (the default) or auto_delete. Cannot be changed later."`
-	Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp (the default) streams the documents; files copies the data files, and needs a full_eviction bucket."`
+	Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
+	Eviction rebalance.Eviction   `placeholder:"POLICY" help:"${eviction}"`
+	Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build copies: dcp (default) streams documents; files copies data files, and needs full_eviction."`
 }
 
 func (c *bucketsCreateCommand) validate() error {
 	if c.VBuckets < 1 || c.VBuckets > 65535 {
-		return &demo.FlagError{Flag: "--vbuckets", Value: fmt.Sprint(c.VBuckets), Why: "must be 1 to 65535"}
+		return badFlag("--vbuckets", c.VBuckets, "must be 1 to 65535")
 	}
 	if c.QuotaMiB != 0 {
 		if c.Quota != 0 {
-			return &demo.FlagError{Flag: "--quota-mib", Value: fmt.Sprint(c.QuotaMiB), Why: "cannot be combined with --quota"}
+			return badFlag("--quota-mib", c.QuotaMiB, "cannot be combined with --quota")
 		}
 		c.Quota = config.Quota(c.QuotaMiB << 20)
 	}
@@ -82,7 +81,7 @@ func (c *bucketsCreateCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
-func (c *bucketsCreateCommand) run(_ []string, s streams) int {
+func (c *bucketsCreateCommand) run(s streams) int {
 	bucket := client.Bucket{
 		Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory, Eviction: c.Eviction, Copy: c.Copy,
 		Kind: c.Kind,
@@ -90,7 +89,7 @@ func (c *bucketsCreateCommand) run(_ []string, s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
 		return api.CreateBucket(ctx, bucket)
 	}, func(screen *console.Console, made client.NewBucket) {
-		screen.Step(fmt.Sprintf("created %s", c.Name))
+		screen.Step("created " + c.Name)
 		screen.Limits(c.Name, made.Limits)
 	})
 }
@@ -102,9 +101,9 @@ type bucketsEditCommand struct {
 	Name       string            `arg:"" help:"The bucket."`
 	Replicas   *int              `help:"Number of replicas, 0 to 3. The next rebalance builds or deletes copies."`
 	Quota      *config.Quota     `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB."`
-	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused. Use off to disable compaction, or default for the cluster's setting."`
+	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused; off for never, or default for the cluster's setting."`
 
-	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams the documents; files copies the data files, and needs a full_eviction bucket."`
+	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams documents; files copies data files, and needs full_eviction."`
 }
 
 // compactionChoice is a flag for a bucket's own compaction.
@@ -144,7 +143,7 @@ func (c *bucketsEditCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
-func (c *bucketsEditCommand) run(_ []string, s streams) int {
+func (c *bucketsEditCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketChange, error) {
 		return api.EditBucket(ctx, c.Name, c.edit())
 	}, func(screen *console.Console, change rebalance.BucketChange) {
@@ -153,18 +152,18 @@ func (c *bucketsEditCommand) run(_ []string, s streams) int {
 			screen.Step("the next rebalance builds or deletes copies")
 		}
 		screen.Limits(c.Name, change.Limits)
-		waiting(screen, change.Waiting)
+		showPending(screen, change.Waiting)
 	})
 }
 
-// bucketsAcknowledgeLossCommand ends the warnings about possible losses.
+// bucketsAcknowledgeLossCommand clears the warnings about possible losses.
 type bucketsAcknowledgeLossCommand struct {
 	managerFlags
 
 	Name string `arg:"" help:"The bucket."`
 }
 
-func (c *bucketsAcknowledgeLossCommand) run(_ []string, s streams) int {
+func (c *bucketsAcknowledgeLossCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) ([]rebalance.PossibleLoss, error) {
 		return api.AcknowledgeLosses(ctx, c.Name)
 	}, func(screen *console.Console, losses []rebalance.PossibleLoss) {
@@ -177,8 +176,8 @@ func (c *bucketsAcknowledgeLossCommand) run(_ []string, s streams) int {
 	})
 }
 
-// waiting lists the nodes on which a change is still pending.
-func waiting(screen *console.Console, nodes []string) {
+// showPending lists the nodes on which a change is still pending.
+func showPending(screen *console.Console, nodes []string) {
 	if len(nodes) > 0 {
 		screen.Step("still pending on these nodes, until they answer: " + strings.Join(nodes, ", "))
 	}
@@ -200,11 +199,11 @@ type (
 	}
 )
 
-func (c *bucketsFlushCommand) run(_ []string, s streams) int {
+func (c *bucketsFlushCommand) run(s streams) int {
 	return c.erase(&c.managerFlags, (*client.Client).FlushBucket, c.Name, "flushed", s)
 }
 
-func (c *bucketsDeleteCommand) run(_ []string, s streams) int {
+func (c *bucketsDeleteCommand) run(s streams) int {
 	return c.erase(&c.managerFlags, (*client.Client).DeleteBucket, c.Name, "deleted", s)
 }
 
@@ -220,7 +219,7 @@ func (c *confirmation) erase(f *managerFlags, erase eraser, bucket, done string,
 		return change, err
 	}, func(screen *console.Console, change rebalance.BucketChange) {
 		screen.Step(fmt.Sprintf("%s %s: %d documents are gone", done, bucket, change.Documents))
-		waiting(screen, change.Waiting)
+		showPending(screen, change.Waiting)
 		if len(change.Serving) > 0 {
 			screen.Step("warning: " + trouble.Unflushed(change.Serving))
 		}
@@ -235,9 +234,9 @@ type bucketsAdoptCommand struct {
 	Standalone bool     `help:"Work without a running manager: open the store named in the --config file."`
 }
 
-func (c *bucketsAdoptCommand) run(_ []string, s streams) int {
+func (c *bucketsAdoptCommand) run(s streams) int {
 	if c.Standalone {
-		return c.status(c.alone(s), s)
+		return c.status(c.standalone(s), s)
 	}
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketStatus, error) {
 		return api.Adopt(ctx, c.Name, client.Adopt{Without: c.Without})
@@ -249,17 +248,17 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 	for _, node := range lists.Union(c.Without) {
 		b.Map.Lost += b.Map.Nodes[node].Active
 	}
-	showBucket(screen, b)
+	screen.Buckets(rebalance.Status{Buckets: []rebalance.BucketStatus{b}})
 	screen.Step("the settings for compaction and copying come from the store, and so does the quota if all engines had restarted; check them")
 }
 
-// alone adopts the bucket into the store of --config.
-func (c *bucketsAdoptCommand) alone(s streams) (err error) {
+// standalone adopts the bucket into the store of --config.
+func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	file, err := config.Load(c.path())
 	if err != nil {
 		return err
 	}
-	if err := unmanaged(file); err != nil {
+	if err := checkNoManager(file); err != nil {
 		return err
 	}
 	log := logOf(file.Log, max(file.Log.Level.Slog(), slog.LevelError), s.err)
@@ -274,19 +273,11 @@ func (c *bucketsAdoptCommand) alone(s streams) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() {
-		if closed := closeAll(ctx); err == nil {
-			err = closed
-		}
-	}()
+	defer func() { err = cmp.Or(err, closeAll(ctx)) }()
 	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
 	if err != nil {
 		return err
 	}
-	shown(&c.managerFlags, s, adopted, c.show)
+	printAnswer(&c.managerFlags, s, adopted, c.show)
 	return nil
-}
-
-func showBucket(screen *console.Console, b rebalance.BucketStatus) {
-	screen.Buckets([]rebalance.BucketStatus{b})
 }

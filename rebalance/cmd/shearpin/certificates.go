@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 )
@@ -17,7 +16,7 @@ type certificatesCommand struct {
 	Folder   string   `arg:"" help:"The folder for the files. If it has no certificate authority (ca.pem and ca.key), one is created."`
 	Managers []string `name:"manager" placeholder:"NAME" help:"Create a manager's certificate: manager-NAME.pem and .key. Any name will do."`
 	Agents   []string `name:"agent" placeholder:"NODE" help:"Create the certificate for this node's agent: agent-NODE.pem and .key."`
-	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"Create the certificate for this node's engine: engine-NODE.pem and .key. List the host names and addresses that clients connect to."`
+	Engines  []string `name:"engine" sep:"none" placeholder:"NODE=HOST,..." help:"Create an engine's certificate, engine-NODE.pem and .key, for the hosts that clients connect to."`
 	Days     int      `default:"1825" placeholder:"N" help:"How long the certificates are valid (${default})."`
 	Renew    bool     `help:"Replace existing certificates with new ones for the same keys. Of the key files, only ca.key is needed."`
 
@@ -33,21 +32,22 @@ func (c *certificatesCommand) validate() error {
 	}
 	c.servers = map[string][]string{}
 	for _, text := range c.Engines {
-		node, hosts, _ := strings.Cut(text, "=")
-		if c.servers["engine-"+node] = strings.Split(hosts, ","); node == "" || slices.ContainsFunc(c.servers["engine-"+node], func(host string) bool { return !layout.IsHost(host) }) {
-			return &demo.FlagError{Flag: "--engine", Value: text, Why: "must be NODE=HOST, or several comma-separated hosts, without ports"}
+		node, list, _ := strings.Cut(text, "=")
+		hosts := strings.Split(list, ",")
+		if c.servers["engine-"+node] = hosts; node == "" || slices.ContainsFunc(hosts, func(host string) bool { return !layout.IsHost(host) }) {
+			return badFlag("--engine", text, "must be NODE=HOST, or several comma-separated hosts, without ports")
 		}
 	}
 	switch {
 	case len(c.Managers)+len(c.Agents)+len(c.Engines) == 0:
 		return errors.New("name at least one --manager NAME, --agent NODE or --engine NODE=HOST")
 	case c.Days < 1 || c.Days > maxDays:
-		return &demo.FlagError{Flag: "--days", Value: fmt.Sprint(c.Days), Why: fmt.Sprintf("must be 1 to %d", maxDays)}
+		return badFlag("--days", c.Days, fmt.Sprintf("must be 1 to %d", maxDays))
 	}
 	return nil
 }
 
-func (c *certificatesCommand) run(_ []string, s streams) int {
+func (c *certificatesCommand) run(s streams) int {
 	written, err := transport.Issue(c.Folder, transport.Pairs{
 		Managers: c.Managers, Agents: c.Agents, Servers: c.servers, Valid: time.Duration(c.Days) * 24 * time.Hour, Renew: c.Renew,
 	})

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"github.com/alecthomas/kong"
 	"golang.org/x/term"
@@ -22,16 +23,16 @@ import (
 
 // Exit statuses.
 const (
-	exitComplete = 0
-	exitFailed   = 1
-	exitUsage    = 2
-	// exitStopped: the rebalance was stopped on request. exitUnreachable: the manager does not answer.
-	exitStopped     = 3
-	exitUnreachable = 4
+	exitComplete    = 0
+	exitFailed      = 1
+	exitUsage       = 2
+	exitStopped     = 3 // the rebalance was stopped on request
+	exitUnreachable = 4 // the manager does not answer
 )
 
-// streams are the process's input and output, and its signals.
+// streams are the process's input and output, its signals, and its whole command line.
 type streams struct {
+	args     []string
 	in       io.Reader
 	out, err io.Writer
 	signals  chan os.Signal
@@ -86,7 +87,7 @@ type commandLine struct {
 	Janitor      janitorCommand      `cmd:"" group:"Recover" help:"Check all vbuckets against the map now, and repair them."`
 	Maintenance  maintenanceCommand  `cmd:"" group:"Recover" help:"Show, begin or end a maintenance window."`
 	Store        storeCommand        `cmd:"" group:"Recover" help:"Back up or restore the manager's store: maps, nodes and users, not documents."`
-	Etcd         etcdCommand         `cmd:"" group:"Recover" help:"List, add and remove the members of etcd, or make room in it."`
+	Etcd         etcdCommand         `cmd:"" group:"Recover" help:"List, add and remove the members of etcd, or compact it."`
 
 	Completion completionCommand `cmd:"" group:"Shell" help:"Print the completion script for a shell."`
 	Man        manCommand        `cmd:"" group:"Shell" help:"Print the man page."`
@@ -102,14 +103,30 @@ type commandLine struct {
 type command interface {
 	// validate checks what kong cannot.
 	validate() error
-	// run does the work and returns the exit status. args are the whole command line, for errors.
-	run(args []string, s streams) int
+	// run does the work and returns the exit status.
+	run(s streams) int
+}
+
+func badFlag(flag string, value any, why string) error {
+	return &demo.FlagError{Flag: flag, Value: fmt.Sprint(value), Why: why}
+}
+
+func checkPositive(flag string, d time.Duration) error {
+	if d <= 0 {
+		return badFlag(flag, d, "must be more than 0")
+	}
+	return nil
+}
+
+// hasInvalidUTF8 reports whether the parser has replaced bytes of an argument.
+func hasInvalidUTF8(args []string) bool {
+	return slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) })
 }
 
 // checkPath catches a forgotten value: "--data --admin" would take --admin for a file.
 func checkPath(flag, value string) error {
 	if strings.HasPrefix(value, "-") {
-		return &demo.FlagError{Flag: flag, Value: value, Why: "looks like a flag; if it is a file, write ./ in front of it"}
+		return badFlag(flag, value, "looks like a flag; if it is a file, write ./ in front of it")
 	}
 	return nil
 }
@@ -119,9 +136,9 @@ func run(args []string, s streams) int {
 	if len(args) > 0 && args[0] == completeName {
 		return complete(args[1:], s)
 	}
-	args = asFlags(args)
+	s.args = asFlags(args)
 	var cmd commandLine
-	status, done, err := parse(&cmd, args, s)
+	status, done, err := parse(&cmd, s.args, s)
 	if done {
 		return status
 	}
@@ -129,9 +146,9 @@ func run(args []string, s streams) int {
 		err = cmd.chosen.validate()
 	}
 	if err != nil {
-		return usageError(err, cmd.name, args, s)
+		return usageError(err, cmd.name, s)
 	}
-	return cmd.chosen.run(args, s)
+	return cmd.chosen.run(s)
 }
 
 // asFlags turns the commands "version" and "help COMMAND", which many programs have, into the equivalent flags.
@@ -145,9 +162,9 @@ func asFlags(args []string) []string {
 	return args
 }
 
-// parse fills cmd. done means that a flag such as --help has already been served; status is then the exit status.
+// parse fills cmd. done means that a flag such as --help has already been handled; status is then the exit status.
 func parse(cmd *commandLine, args []string, s streams) (status int, done bool, err error) {
-	if parseAlone(cmd, args) {
+	if parseOneCommand(cmd, args) {
 		return 0, false, nil
 	}
 	parser, err := grammar(cmd, s, func(code int) { status, done = code, true })
@@ -158,15 +175,15 @@ func parse(cmd *commandLine, args []string, s streams) (status int, done bool, e
 	var wrong *kong.ParseError
 	if errors.As(err, &wrong) {
 		parsed = wrong.Context
-		err = plainly(hinted(err, parsed))
+		err = withoutGoTypes(withFlagHints(err, parsed))
 	}
 	cmd.choose(parsed)
 	return status, done, err
 }
 
-// parseAlone parses a line with only the grammar of its own command, because building the whole grammar takes as long as most commands do. Errors and
+// parseOneCommand parses a line with only the grammar of its own command, because building the whole grammar takes as long as most commands do. Errors and
 // requests for help are left to the whole grammar.
-func parseAlone(cmd *commandLine, args []string) bool {
+func parseOneCommand(cmd *commandLine, args []string) bool {
 	if len(args) == 0 || args[0] != strings.ToLower(args[0]) {
 		return false
 	}
@@ -204,13 +221,13 @@ func (c *commandLine) choose(parsed *kong.Context) {
 	node := parsed.Selected()
 	c.name = strings.TrimPrefix(node.FullPath(), "shearpin ")
 	c.chosen, _ = node.Target.Addr().Interface().(command)
-	if asks, ok := c.chosen.(interface{ setTyped(flags []string) }); ok {
-		asks.setTyped(typed(parsed))
+	if flags, ok := c.chosen.(interface{ setTyped(flags []string) }); ok {
+		flags.setTyped(typedFlags(parsed))
 	}
 }
 
-// hinted improves the error for an unknown short flag: it suggests the flags that the letter may stand for.
-func hinted(err error, parsed *kong.Context) error {
+// withFlagHints improves the error for an unknown short flag: it suggests the flags that the letter may stand for.
+func withFlagHints(err error, parsed *kong.Context) error {
 	letter, found := strings.CutPrefix(err.Error(), "unknown flag -")
 	if !found || strings.HasPrefix(letter, "-") || letter == "" {
 		return err
@@ -234,8 +251,8 @@ var (
 	wrongTime   = regexp.MustCompile(`expected duration but got (".*?"): .*`)
 )
 
-// plainly rewrites a parse error to describe the expected format instead of the Go type.
-func plainly(err error) error {
+// withoutGoTypes rewrites a parse error to describe the expected format instead of the Go type.
+func withoutGoTypes(err error) error {
 	text := err.Error()
 	if found := wrongNumber.FindStringSubmatch(text); found != nil && found[1] == "16" {
 		text = strings.Replace(text, found[0], found[2]+" is not a number from 0 to 65535", 1)
@@ -248,8 +265,8 @@ func plainly(err error) error {
 	return errors.New(text)
 }
 
-// typed lists the flags on the command line.
-func typed(parsed *kong.Context) (flags []string) {
+// typedFlags lists the flags on the command line.
+func typedFlags(parsed *kong.Context) (flags []string) {
 	for _, part := range parsed.Path {
 		if part.Flag != nil && !part.Resolved {
 			flags = append(flags, "--"+part.Flag.Name)
@@ -268,7 +285,19 @@ func grammar(cmd any, s streams, exit func(code int), more ...kong.Option) (*kon
 		kong.Exit(exit),
 		kong.WithHyphenPrefixedParameters(true),
 		kong.Vars{"version": thisBuild().String(), "faults": strings.Join(demo.Faults(), ", ")},
+		longHelp,
 	)...)
+}
+
+// longHelp has the help texts that are too long for a struct tag, which can't be broken into lines.
+var longHelp = kong.Vars{
+	"eviction": "value_only (the default) keeps all keys in memory; full_eviction can evict keys as well as values. " +
+		"If ephemeral: fail_new_data (the default) or auto_delete. Cannot be changed later.",
+	"discard_diverged": "Let the next rebalance delete this node's diverged copies, which hold writes that were not replicated before the failover. " +
+		"It saves those writes first. Without this flag, such a rebalance is refused.",
+	"edited_nodes": "The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags; after a comma, add the address of its agent. " +
+		"The addresses change together, so nodes can swap them.",
+	"addresses": "The other addresses of a machine, for its certificates. etcd needs those that the machine sends from.",
 }
 
 // help lists the top-level commands by task, one on each line. The help of a command has its subcommands and flags.
@@ -280,8 +309,8 @@ func help(options kong.HelpOptions, ctx *kong.Context) error {
 }
 
 // usageError reports a bad command line. The demo's can be reported as JSON.
-func usageError(err error, command string, args []string, s streams) int {
-	if (command == "" || command == demoName) && wantsJSON(args) {
+func usageError(err error, command string, s streams) int {
+	if (command == "" || command == demoName) && wantsJSON(s.args) {
 		printJSON(s.out, demo.Failed(err))
 		return exitUsage
 	}
@@ -310,6 +339,14 @@ func fail(err error, status int, s streams) int {
 	return status
 }
 
+// finish prints err, if there is one, and returns the exit status for it.
+func finish(err error, s streams) int {
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	return exitComplete
+}
+
 // errInterrupted means that a signal ended the run.
 var errInterrupted = errors.New("interrupted")
 
@@ -326,9 +363,9 @@ func interruptible(s streams) (ctx context.Context, done func()) {
 	return ctx, func() { interrupt(nil) }
 }
 
-// overtime is how long cleaning up may take once a run has been told to end. Then the program exits regardless: a demo
-// of something that never hangs must not hang either.
-const overtime = 20 * time.Second
+// shutdownTimeout is how long cleaning up may take after a signal. Then the program exits regardless, so that it never hangs. It also bounds single
+// requests that no signal cancels.
+const shutdownTimeout = 20 * time.Second
 
 // printJSON writes v as one line.
 func printJSON(w io.Writer, v any) {

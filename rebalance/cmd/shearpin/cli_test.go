@@ -98,7 +98,7 @@ func TestDefaultsOfTheFlags(t *testing.T) {
 }
 
 // A line means the same to the grammar of its command as to that of all commands.
-func TestCommandsAreParsedAlone(t *testing.T) {
+func TestOneCommandsGrammarParsesLikeTheWholeGrammar(t *testing.T) {
 	long.Only(t)
 	for _, line := range []string{
 		"demo --json --fault none --add-timeout 3s", "status --json", "nodes", "nodes list", "abort-move orders 7", "add-back n1",
@@ -106,7 +106,7 @@ func TestCommandsAreParsedAlone(t *testing.T) {
 	} {
 		args := strings.Fields(line)
 		var alone, whole commandLine
-		require.True(t, parseAlone(&alone, args), line)
+		require.True(t, parseOneCommand(&alone, args), line)
 		parser, err := grammar(&whole, streams{}, nil)
 		require.NoError(t, err)
 		parsed, err := parser.Parse(args)
@@ -117,7 +117,7 @@ func TestCommandsAreParsedAlone(t *testing.T) {
 	}
 	for _, line := range []string{"", "version", "chosen", "--version", "status --help", "status --frob", "Abort-Move orders 7", "abort--move orders 7", "abortmove orders 7"} {
 		var cmd commandLine
-		assert.False(t, parseAlone(&cmd, strings.Fields(line)), line)
+		assert.False(t, parseOneCommand(&cmd, strings.Fields(line)), line)
 		assert.Equal(t, commandLine{}, cmd, line)
 	}
 }

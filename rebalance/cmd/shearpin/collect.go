@@ -27,12 +27,12 @@ type collectCommand struct {
 }
 
 const (
-	// collectLimit is the timeout for the whole archive, and helloLimit for the manager's first answer.
-	collectLimit = time.Minute
-	helloLimit   = 15 * time.Second // a lookup may wait for two dead name servers
+	// collectTimeout is for the whole archive, and pingTimeout for the manager's first answer.
+	collectTimeout = time.Minute
+	pingTimeout    = 15 * time.Second // a lookup may wait for two dead name servers
 )
 
-func (c *collectCommand) run(_ []string, s streams) int {
+func (c *collectCommand) run(s streams) int {
 	file, err := os.OpenFile(c.File, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrExist) {
 		err = fmt.Errorf("%s exists; choose another name", c.File)
@@ -42,7 +42,7 @@ func (c *collectCommand) run(_ []string, s streams) int {
 	}
 	ctx, done := interruptible(s) // after an interrupt, the parts collected so far are kept
 	defer done()
-	ctx, cancel := context.WithTimeoutCause(ctx, collectLimit, fmt.Errorf("everything took more than %v", collectLimit))
+	ctx, cancel := context.WithTimeoutCause(ctx, collectTimeout, fmt.Errorf("everything took more than %v", collectTimeout))
 	defer cancel()
 	missing, err := c.collect(ctx, file)
 	if err = errors.Join(err, file.Close()); err != nil {
@@ -67,7 +67,7 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 	var file *config.Config
 	if c.Control == "" || c.Config != "" {
 		var err error
-		file, err = config.Load(c.found())
+		file, err = config.Load(c.configFile())
 		parts = append(parts, collect.Part{Name: "command/configuration.yaml", Write: func(_ context.Context, w io.Writer) error {
 			if err != nil {
 				return err // safe to include: the error quotes no values
@@ -86,9 +86,9 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 	api, err := c.client()
 	if err == nil {
 		defer api.Close()
-		err = hello(ctx, api)
+		err = ping(ctx, api)
 	}
-	if err == nil || notLed(err) {
+	if err == nil || hasCode(err, client.CodeNotLeader) {
 		parts = append(parts, fromAnyManager(api)...)
 	}
 	if err == nil {
@@ -103,9 +103,9 @@ func (c *collectCommand) collect(ctx context.Context, w io.Writer) ([]collect.Mi
 	return collect.Archive(ctx, w, about, parts, collect.Hider(secrets))
 }
 
-// hello returns an error if the manager doesn't answer, or rejects our token.
-func hello(ctx context.Context, api *client.Client) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, helloLimit, fmt.Errorf("the manager is not responding: no answer within %v", helloLimit))
+// ping returns an error if the manager doesn't answer, or rejects our token.
+func ping(ctx context.Context, api *client.Client) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, pingTimeout, fmt.Errorf("the manager is not responding: no answer within %v", pingTimeout))
 	defer cancel()
 	_, err := api.Throttle(ctx) // this request checks the token, but involves no node
 	return err
@@ -114,33 +114,33 @@ func hello(ctx context.Context, api *client.Client) error {
 // fromAnyManager returns the parts that even a standby can provide.
 func fromAnyManager(api *client.Client) []collect.Part {
 	return []collect.Part{
-		answer(api, "version.txt", client.Prefix+"/diagnostics/version"),
-		answer(api, "configuration.yaml", client.Prefix+"/diagnostics/configuration"),
-		answer(api, "log.jsonl", client.Prefix+"/diagnostics/log"),
-		answer(api, "goroutines.txt", client.Prefix+"/diagnostics/goroutines"),
-		answer(api, "metrics.txt", "/metrics"),
+		managerPart(api, "version.txt", client.Prefix+"/diagnostics/version"),
+		managerPart(api, "configuration.yaml", client.Prefix+"/diagnostics/configuration"),
+		managerPart(api, "log.jsonl", client.Prefix+"/diagnostics/log"),
+		managerPart(api, "goroutines.txt", client.Prefix+"/diagnostics/goroutines"),
+		managerPart(api, "metrics.txt", "/metrics"),
 	}
 }
 
 // fromLeader returns the parts that describe the cluster.
 func fromLeader(api *client.Client) []collect.Part {
 	return []collect.Part{
-		answer(api, "status.json", client.Prefix+"/status"),
-		answer(api, "nodes.json", client.Prefix+"/nodes"),
-		answer(api, "tree.json", client.Prefix+"/tree"),
-		answer(api, "reports.json", client.Prefix+"/reports"),
-		answer(api, "retry.json", client.Prefix+"/retry"),
-		answer(api, "throttle.json", client.Prefix+"/throttle"),
-		answer(api, "events.jsonl", client.Prefix+"/events"),
-		answer(api, "replications.txt", client.Prefix+"/diagnostics/replications"),
-		answer(api, "node-stats.jsonl", client.Prefix+"/diagnostics/nodes"),
-		answer(api, "engine-logs.txt", client.Prefix+"/diagnostics/engines"),
+		managerPart(api, "status.json", client.Prefix+"/status"),
+		managerPart(api, "nodes.json", client.Prefix+"/nodes"),
+		managerPart(api, "tree.json", client.Prefix+"/tree"),
+		managerPart(api, "reports.json", client.Prefix+"/reports"),
+		managerPart(api, "retry.json", client.Prefix+"/retry"),
+		managerPart(api, "throttle.json", client.Prefix+"/throttle"),
+		managerPart(api, "events.jsonl", client.Prefix+"/events"),
+		managerPart(api, "replications.txt", client.Prefix+"/diagnostics/replications"),
+		managerPart(api, "node-stats.jsonl", client.Prefix+"/diagnostics/nodes"),
+		managerPart(api, "engine-logs.txt", client.Prefix+"/diagnostics/engines"),
 		{Name: "manager/maps.jsonl", Write: func(ctx context.Context, w io.Writer) error { return readMaps(ctx, api, w) }},
 	}
 }
 
-// answer returns a part with the manager's raw response, because the manager may be newer than this command.
-func answer(api *client.Client, name, path string) collect.Part {
+// managerPart returns a part with the manager's raw response, because the manager may be newer than this command.
+func managerPart(api *client.Client, name, path string) collect.Part {
 	return collect.Part{Name: "manager/" + name, Write: func(ctx context.Context, w io.Writer) error { return api.Copy(ctx, path, w) }}
 }
 

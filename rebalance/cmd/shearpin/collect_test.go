@@ -108,7 +108,8 @@ control:
 	require.NoError(t, asking.Do(t.Context(), http.MethodDelete, client.Prefix+"/retry", nil, nil))
 	require.Error(t, asking.Do(t.Context(), http.MethodPost, client.Prefix+"/nodes", map[string]string{"password": wrongPassword}, nil))
 
-	secrets := []string{password, wrongPassword, token, reader, key, value, comment, strings.Trim(string(quoted), `"`), base64.StdEncoding.EncodeToString([]byte("\x00manager\x00" + password))}
+	plainLogin := base64.StdEncoding.EncodeToString([]byte("\x00manager\x00" + password))
+	secrets := []string{password, wrongPassword, token, reader, key, value, comment, strings.Trim(string(quoted), `"`), plainLogin}
 	pem, err := os.ReadFile(tlsKey)
 	require.NoError(t, err)
 	secrets = append(secrets, strings.Split(string(pem), "\n")[1])

@@ -29,15 +29,12 @@ type completionCommand struct {
 
 func (*completionCommand) validate() error { return nil }
 
-func (c *completionCommand) run(_ []string, s streams) int {
+func (c *completionCommand) run(s streams) int {
 	script, err := shells.ReadFile("shells/shearpin." + c.Shell)
 	if err == nil {
 		_, err = s.out.Write(script)
 	}
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(err, s)
 }
 
 const (
@@ -46,8 +43,8 @@ const (
 	completeName = "__complete"
 	// anyFile is the whole answer if the shell should offer files.
 	anyFile = ":files"
-	// namesLimit is how long a completion waits for the manager.
-	namesLimit = time.Second
+	// namesTimeout is how long a completion waits for the manager.
+	namesTimeout = time.Second
 )
 
 // suggestion is a word that may come next.
@@ -192,7 +189,7 @@ func (l *partialLine) names(kind string) (names []string) {
 		return nil
 	}
 	defer api.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), namesLimit)
+	ctx, cancel := context.WithTimeout(context.Background(), namesTimeout)
 	defer cancel()
 	status, _ := api.Status(ctx)
 	if kind == "NODE" {

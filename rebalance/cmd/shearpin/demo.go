@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,37 +24,33 @@ type demoCommand struct {
 
 	JSON  bool   `name:"json" help:"Print the result as one JSON object on standard output; progress and the addresses from --hold go to standard error."`
 	Trace string `placeholder:"FILE" help:"Write a trace to FILE as JSON lines, with monotonic timestamps in nanoseconds (t_ns)."`
-	Hold  bool   `help:"When done, keep nodes and replication running until interrupted. Prints a JSON line with the node addresses and the path of a file that lists every acknowledged key and value."`
+	Hold  bool   `help:"Afterwards, keep running until interrupted. Prints a JSON line with the node addresses, and a file that lists every acknowledged key and value."`
 }
 
 func (c *demoCommand) validate() error {
-	if err := checkPath("--trace", c.Trace); err != nil {
-		return err
-	}
 	c.Agents = c.Agents || c.Page || c.Fault == demo.KillNode // these need a control API
-	return c.Check()
+	return cmp.Or(checkPath("--trace", c.Trace), c.Check())
 }
 
-// run runs the demo. args are the whole command line, for errors.
-func (c *demoCommand) run(args []string, s streams) int {
+func (c *demoCommand) run(s streams) int {
 	if c.Trace == "" {
 		return c.show(nil, s)
 	}
 	file, err := os.Create(c.Trace)
 	if err != nil {
-		return usageError(&demo.FlagError{Flag: "--trace", Value: c.Trace, Why: err.Error()}, demoName, args, s)
+		return usageError(badFlag("--trace", c.Trace, err.Error()), demoName, s)
 	}
 	return c.show(file, s)
 }
 
 // show runs the demo and prints its result. It closes traced, which may be nil.
 func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
-	people := s.out
+	human := s.out
 	if c.JSON {
-		people = s.err
+		human = s.err
 	}
-	screen := console.New(people, isTerminal(people))
-	handler := slog.Handler(slog.NewTextHandler(screen.Beside(s.err), &slog.HandlerOptions{Level: slog.LevelWarn}))
+	screen := console.New(human, isTerminal(human))
+	handler := slog.Handler(slog.NewTextHandler(screen.SharingScreen(s.err), &slog.HandlerOptions{Level: slog.LevelWarn}))
 	flush := func() error { return nil }
 	if traced != nil {
 		t := trace.New(traced, time.Now())
@@ -66,7 +63,7 @@ func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
 		handler = slog.NewMultiHandler(handler, t.Handler())
 	}
 
-	collectOften()
+	collectGarbageOften()
 	d := demo.New(c.Options, slog.New(handler), screen)
 	result, done := c.watch(d, screen, s)
 	if err := flush(); err != nil {
@@ -78,7 +75,7 @@ func (c *demoCommand) show(traced io.WriteCloser, s streams) int {
 		screen.Summary(result)
 	}
 	if done && (c.Hold || c.Page) {
-		c.hold(d, people, s)
+		c.hold(d, human, s)
 	}
 	if result.Status != demo.StatusComplete {
 		return exitFailed
@@ -94,7 +91,7 @@ func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (r
 	results := make(chan *demo.Result, 1)
 	go func() { results <- d.Run(ctx, c.Hold || c.Page) }()
 
-	limit := time.NewTimer(c.Timeout + overtime)
+	limit := time.NewTimer(c.Timeout + shutdownTimeout)
 	defer limit.Stop()
 	for {
 		select {
@@ -107,17 +104,17 @@ func (c *demoCommand) watch(d *demo.Demo, screen *console.Console, s streams) (r
 				return result, false
 			}
 			interrupt(errInterrupted)
-			limit.Reset(overtime)
+			limit.Reset(shutdownTimeout)
 			screen.Step("stopping; interrupt again to quit at once")
 		case <-limit.C:
-			return demo.Failed(fmt.Errorf("the run did not end within %v of being told to stop", overtime)), false
+			return demo.Failed(fmt.Errorf("the run did not end within %v after it was asked to stop", shutdownTimeout)), false
 		}
 	}
 }
 
 // hold keeps nodes and replication running until a signal comes.
-func (c *demoCommand) hold(d *demo.Demo, people io.Writer, s streams) {
-	ctx, cancel := context.WithTimeout(context.Background(), overtime)
+func (c *demoCommand) hold(d *demo.Demo, human io.Writer, s streams) {
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	held, err := d.Held(ctx)
 	cancel()
 	switch {
@@ -126,23 +123,12 @@ func (c *demoCommand) hold(d *demo.Demo, people io.Writer, s streams) {
 	case err != nil:
 		fmt.Fprintf(s.err, "shearpin: --hold: %v\n", err)
 	case c.Hold:
-		printJSON(people, held)
+		printJSON(human, held)
 	default:
-		fmt.Fprintf(people, "\nThe cluster stays until you interrupt this. Commands find it with --control %s, and its page is at\n%s\n", held.Control, held.Page)
+		fmt.Fprintf(human, "\nThe cluster stays until you interrupt this. Commands find it with --control %s, and its page is at\n%s\n", held.Control, held.Page)
 	}
 	<-s.signals
-	closed := make(chan error, 1)
-	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), overtime)
-		defer cancel()
-		closed <- d.Close(ctx)
-	}()
-	select {
-	case err = <-closed:
-	case <-s.signals:
-		err = errInterrupted
-	}
-	if err != nil {
+	if err := closeWithin(shutdownTimeout, "demo", d.Close, s); err != nil {
 		fmt.Fprintf(s.err, "shearpin: close: %v\n", err)
 	}
 }

@@ -43,7 +43,7 @@ func TestTheDemoHealsItself(t *testing.T) {
 var number = regexp.MustCompile(`=[0-9a-f]+|\d+`)
 
 // The cause of a failed rebalance arrives whole, whether the replication that crashed runs in the manager or in an agent.
-func TestTheDemoSaysTheSameWithAgents(t *testing.T) {
+func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 	kinds := []fault.Kind{fault.EarlyStreamEnd}
 	if *agentsFull {
 		kinds = fault.Kinds()

@@ -174,7 +174,7 @@ func TestTimeoutBoundsTheRun(t *testing.T) {
 	assert.Contains(t, r.Failures, "rebalance 1: expected complete, did not run")
 }
 
-func TestLinesForPeople(t *testing.T) {
+func TestTheDemoPrintsPlainLinesWithoutJSON(t *testing.T) {
 	long.Only(t)
 	var out, errs bytes.Buffer
 	status := run([]string{"demo", "--docs", "100", "--vbuckets", "8"}, streams{out: &out, err: &errs})

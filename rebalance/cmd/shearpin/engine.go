@@ -32,13 +32,10 @@ func (c *engineCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--former-password-file", c.Former))
 }
 
-func (c *engineCommand) run(_ []string, s streams) int {
+func (c *engineCommand) run(s streams) int {
 	if c.RecordErrors != "" {
 		signal.Ignore(syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE) // this process exits after the daemon does
-		if err := daemon.RecordErrors(c.RecordErrors, os.Stdin, s.err); err != nil {
-			return fail(err, exitFailed, s)
-		}
-		return exitComplete
+		return finish(daemon.RecordErrors(c.RecordErrors, os.Stdin, s.err), s)
 	}
 	file, err := config.LoadAgent(c.Config)
 	if err != nil {
@@ -86,7 +83,7 @@ func (c *engineCommand) serve(file *config.Agent, s streams) (int, error) {
 		return exitUsage, fmt.Errorf("%s: %w", c.Config, err)
 	}
 	if engine.Command == daemon.Embedded {
-		collectOften()
+		collectGarbageOften()
 		ctx, done := interruptible(s)
 		defer done()
 		return exitFailed, engine.RunEmbedded(ctx, file.Node, slog.New(slog.NewTextHandler(s.err, nil)))

@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/quorum"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -31,7 +30,7 @@ type (
 		Compact etcdCompactCommand `cmd:"" help:"Make room in a full etcd: drop the old versions of all keys, shrink the file of each member in turn, and allow writes again."`
 	}
 	etcdFlags struct {
-		Config  string        `default:"cluster.yaml" placeholder:"FILE" help:"The manager's configuration, which says where etcd is (${default}). This machine's etcd.yaml must be next to it."`
+		Config  string        `default:"cluster.yaml" placeholder:"FILE" help:"The manager's configuration (${default}). This machine's etcd.yaml must be next to it."`
 		Timeout time.Duration `default:"1m" help:"Give up after this time (${default})."`
 	}
 	etcdListCommand    struct{ etcdFlags }
@@ -51,14 +50,11 @@ type (
 )
 
 func (f *etcdFlags) validate() error {
-	if f.Timeout <= 0 {
-		return &demo.FlagError{Flag: "--timeout", Value: f.Timeout.String(), Why: "must be more than 0"}
-	}
-	return checkPath("--config", f.Config)
+	return cmp.Or(checkPositive("--timeout", f.Timeout), checkPath("--config", f.Config))
 }
 
-// with runs work against the configured etcd, and returns the exit status.
-func (f *etcdFlags) with(s streams, work func(context.Context, etcd.Options) error) int {
+// withEtcd runs work against the configured etcd, and returns the exit status.
+func (f *etcdFlags) withEtcd(s streams, work func(context.Context, etcd.Options) error) int {
 	file, err := config.Load(f.Config)
 	if err != nil {
 		return fail(err, exitUsage, s)
@@ -74,18 +70,15 @@ func (f *etcdFlags) with(s streams, work func(context.Context, etcd.Options) err
 	defer done()
 	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
 	defer cancel()
-	if err := work(ctx, options); err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(work(ctx, options), s)
 }
 
 func reachGoal(ctx context.Context, o etcd.Options, goal quorum.Goal, s streams) ([]quorum.Member, error) {
 	return quorum.Reach(ctx, o, goal, func(step quorum.Step) { fmt.Fprintf(s.out, "etcd: %s %s\n", step.Action, step.Member.URL) })
 }
 
-func (c *etcdListCommand) run(_ []string, s streams) int {
-	return c.with(s, func(ctx context.Context, o etcd.Options) error {
+func (c *etcdListCommand) run(s streams) int {
+	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
 		members, err := reachGoal(ctx, o, func([]quorum.Member) (quorum.Step, error) { return quorum.Step{}, nil }, s)
 		if err != nil {
 			return err
@@ -105,8 +98,8 @@ func (c *etcdListCommand) run(_ []string, s streams) int {
 	})
 }
 
-func (c *etcdJoinCommand) run(_ []string, s streams) int {
-	return c.with(s, func(ctx context.Context, o etcd.Options) error {
+func (c *etcdJoinCommand) run(s streams) int {
+	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
 		own, err := layout.ReadMember(filepath.Dir(c.Config))
 		if err != nil {
 			return err
@@ -138,8 +131,8 @@ func (c *etcdJoinCommand) run(_ []string, s streams) int {
 	})
 }
 
-func (c *etcdPromoteCommand) run(_ []string, s streams) int {
-	return c.with(s, func(ctx context.Context, o etcd.Options) error {
+func (c *etcdPromoteCommand) run(s streams) int {
+	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
 		own, err := layout.ReadMember(filepath.Dir(c.Config))
 		if err == nil {
 			_, err = reachGoal(ctx, o, quorum.Promote(own.URL), s)
@@ -148,15 +141,15 @@ func (c *etcdPromoteCommand) run(_ []string, s streams) int {
 	})
 }
 
-func (c *etcdRemoveCommand) run(_ []string, s streams) int {
-	return c.with(s, func(ctx context.Context, o etcd.Options) error {
+func (c *etcdRemoveCommand) run(s streams) int {
+	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
 		_, err := reachGoal(ctx, o, quorum.Remove(c.URLs, c.Down), s)
 		return err
 	})
 }
 
-func (c *etcdCompactCommand) run(_ []string, s streams) int {
-	return c.with(s, func(ctx context.Context, o etcd.Options) error {
+func (c *etcdCompactCommand) run(s streams) int {
+	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
 		return quorum.Compact(ctx, o, func(text string) { fmt.Fprintln(s.out, "etcd:", printable.Text(text)) })
 	})
 }

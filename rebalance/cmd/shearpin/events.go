@@ -15,7 +15,7 @@ type eventsCommand struct {
 	Follow bool   `help:"Keep printing new events until interrupted."`
 }
 
-func (c *eventsCommand) run(_ []string, s streams) int {
+func (c *eventsCommand) run(s streams) int {
 	screen := console.New(s.out, false)
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
 		for event, err := range api.Events(ctx, c.Since, c.Follow) {

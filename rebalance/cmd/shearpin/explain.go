@@ -6,7 +6,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
 // explainCommand explains one vbucket.
@@ -20,12 +19,12 @@ type explainCommand struct {
 
 func (c *explainCommand) validate() error {
 	if (c.VB == nil) == (c.Key == nil) {
-		return &demo.FlagError{Flag: "explain", Value: c.Bucket, Why: "needs a vbucket number, or --key with a document key"}
+		return badFlag("explain", c.Bucket, "needs a vbucket number, or --key with a document key")
 	}
 	return c.managerFlags.validate()
 }
 
-func (c *explainCommand) run(_ []string, s streams) int {
+func (c *explainCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Explanation, error) {
 		if c.Key != nil {
 			return api.ExplainKey(ctx, c.Bucket, *c.Key)

@@ -6,7 +6,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
 // failoverCommand fails nodes over.
@@ -21,19 +20,19 @@ type failoverCommand struct {
 }
 
 func (c *failoverCommand) validate() error {
-	if c.Graceful && c.Check {
-		return &demo.FlagError{Flag: "--check", Value: "true", Why: "cannot be combined with --graceful"}
-	}
-	if c.Graceful && c.AllowUnsafe {
-		return &demo.FlagError{Flag: "--allow-unsafe", Value: "true", Why: "cannot be combined with --graceful"}
-	}
-	if c.Graceful && c.Force {
-		return &demo.FlagError{Flag: "--force", Value: "true", Why: "cannot be combined with --graceful"}
+	const why = "cannot be combined with --graceful"
+	switch {
+	case c.Graceful && c.Check:
+		return badFlag("--check", true, why)
+	case c.Graceful && c.AllowUnsafe:
+		return badFlag("--allow-unsafe", true, why)
+	case c.Graceful && c.Force:
+		return badFlag("--force", true, why)
 	}
 	return c.managerFlags.validate()
 }
 
-func (c *failoverCommand) run(_ []string, s streams) int {
+func (c *failoverCommand) run(s streams) int {
 	if c.Graceful {
 		return c.follow(func(api *client.Client, ctx context.Context) (client.Started, error) {
 			return api.GracefulFailover(ctx, c.Nodes)
@@ -41,12 +40,10 @@ func (c *failoverCommand) run(_ []string, s streams) int {
 	}
 	failOver, show := (*client.Client).Failover, (*console.Console).Failover
 	if c.Check {
-		failOver, show = (*client.Client).CheckFailover, (*console.Console).ForetoldFailover
+		failOver, show = (*client.Client).CheckFailover, (*console.Console).CheckedFailover
 	}
-	var report client.Failover
-	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ client.Failover, err error) {
-		report, err = failOver(api, ctx, rebalance.FailoverRequest{Nodes: c.Nodes, AllowUnsafe: c.AllowUnsafe, Force: c.Force})
-		return report, err
+	report, status := query(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Failover, error) {
+		return failOver(api, ctx, rebalance.FailoverRequest{Nodes: c.Nodes, AllowUnsafe: c.AllowUnsafe, Force: c.Force})
 	}, show)
 	if status == exitComplete && len(report.Cause) > 0 {
 		return exitFailed

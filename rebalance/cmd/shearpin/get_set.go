@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -20,7 +19,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
@@ -49,7 +47,7 @@ type documentFlags struct {
 
 // accessFlags say how to reach the nodes.
 type accessFlags struct {
-	Config string   `placeholder:"FILE" help:"The manager's configuration file, for node addresses, TLS settings and credentials (unless --node is given: cluster.yaml, or else one in the folder that init --host wrote)."`
+	Config string   `placeholder:"FILE" help:"The manager's configuration, for node addresses, TLS and credentials. Default without --node: cluster.yaml, or the folder cluster."`
 	Node   []string `placeholder:"HOST:PORT" help:"Nodes to ask for the map, instead of the configured ones."`
 	User   string   `placeholder:"NAME" help:"Log in as this user, with the password in SHEARPIN_PASSWORD."`
 	CA     string   `name:"ca" placeholder:"FILE" help:"Use TLS, and trust the certificates in this PEM file."`
@@ -73,9 +71,9 @@ func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 	case bucket == "":
 		return errors.New("the name of the bucket is empty")
 	case timeout <= 0:
-		return &demo.FlagError{Flag: "--timeout", Value: timeout.String(), Why: "must be more than 0"}
+		return checkPositive("--timeout", timeout)
 	case f.User != "" && os.Getenv(passwordVariable) == "":
-		return &demo.FlagError{Flag: "--user", Value: f.User, Why: "needs the password in " + passwordVariable}
+		return badFlag("--user", f.User, "needs the password in "+passwordVariable)
 	}
 	return cmp.Or(checkPath("--config", f.Config), checkPath("--ca", f.CA))
 }
@@ -91,26 +89,21 @@ func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.D
 	if f.User != "" {
 		o.Credentials = kv.Credentials{User: f.User, Password: os.Getenv(passwordVariable)}
 	}
-	if f.CA == "" {
-		return o, nil
+	if f.CA != "" {
+		o.TLS, err = trustCA(f.CA)
 	}
-	files, err := kv.NewTLSFiles(kv.TLSPaths{CA: f.CA}, nil)
-	if err != nil {
-		return o, fmt.Errorf("--ca: %w", err)
-	}
-	o.TLS, err = files.Config()
 	return o, err
 }
 
-// membersLimit is the timeout for asking the manager for its nodes. It is short, because the configured nodes are nearly always enough.
-const membersLimit = time.Second
+// membersTimeout is the timeout for asking the manager for its nodes. It is short, because the configured nodes are nearly always enough.
+const membersTimeout = time.Second
 
 // manager returns the flags that find the same configuration, and its manager.
 func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.Config} }
 
 // configured returns the options with which the configuration's manager reaches its nodes.
 func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err error) {
-	file, err := config.Load(f.manager().found())
+	file, err := config.Load(f.manager().configFile())
 	if err != nil {
 		return o, err
 	}
@@ -128,7 +121,7 @@ func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err e
 		return o, nil
 	}
 	// The nodes may have changed since the file was written. A running manager knows the current ones.
-	ctx, cancel := context.WithTimeout(ctx, membersLimit)
+	ctx, cancel := context.WithTimeout(ctx, membersTimeout)
 	defer cancel()
 	if api, err := f.manager().connect(); err == nil {
 		defer api.Close()
@@ -147,8 +140,8 @@ func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err e
 	return o, nil
 }
 
-// shownDocument is what get and set print as JSON. The CAS is a string, because many parsers would round it.
-type shownDocument struct {
+// documentJSON is what get and set print as JSON. The CAS is a string, because many parsers would round it.
+type documentJSON struct {
 	Key   string `json:"key"`
 	VB    uint16 `json:"vb"`
 	Node  string `json:"node"`
@@ -159,37 +152,35 @@ type shownDocument struct {
 	Bytes []byte  `json:"value_base64,omitempty"`
 }
 
-// lacksBucket reports whether the nodes deny having the bucket. The client would wait until somebody creates it, but on a command line
+// findBucket fails if the nodes deny having the bucket. The client would wait until somebody creates it, but on a command line
 // a mistyped name is more likely.
-func lacksBucket(ctx context.Context, bucket *kvclient.Client) bool {
+func findBucket(ctx context.Context, bucket *kvclient.Client, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	_, err := bucket.Map(ctx)
-	var failed *kv.ConnectError
-	return errors.As(err, &failed) && failed.Step == kv.StepSelectBucket && errors.Is(failed, mcbp.StatusKeyNotFound)
+	if failed, ok := errors.AsType[*kv.ConnectError](err); ok && failed.Step == kv.StepSelectBucket && errors.Is(failed, mcbp.StatusKeyNotFound) {
+		return fmt.Errorf("none of the reachable nodes has the bucket %q", name)
+	}
+	return nil
 }
 
-// on runs one request on the document's active node, and returns the exit status.
-func (f *documentFlags) on(
-	args []string, s streams, request func(context.Context, *kvclient.Client) (kv.Item, error), show func(shownDocument, []byte) error,
-) int {
-	if slices.ContainsFunc(args, func(arg string) bool { return !utf8.ValidString(arg) }) { // the parser has replaced the invalid bytes
+// request sends one request to the document's active node, and returns the exit status.
+func (f *documentFlags) request(s streams, send func(context.Context, *kvclient.Client) (kv.Item, error), show func(documentJSON, []byte) error) int {
+	if hasInvalidUTF8(s.args) {
 		return fail(errors.New("arguments must be UTF-8; pass binary values on standard input"), exitUsage, s)
 	}
 	ctx, done := interruptible(s)
 	defer done()
-	report := &managerFlags{JSON: f.JSON}
 	options, err := f.options(ctx, f.Bucket, f.Timeout)
 	if err != nil {
-		report.tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, f.JSON, s)
 	}
 	bucket := kvclient.New(options)
 	defer bucket.Close()
-	if lacksBucket(ctx, bucket) {
-		return report.status(fmt.Errorf("none of the reachable nodes has the bucket %q", f.Bucket), s)
+	if err := findBucket(ctx, bucket, f.Bucket); err != nil {
+		return reportError(err, exitFailed, f.JSON, s)
 	}
-	item, err := request(ctx, bucket)
+	item, err := send(ctx, bucket)
 	if errors.Is(err, mcbp.StatusKeyNotFound) && !errors.As(err, new(*kv.ConnectError)) && !errors.Is(err, context.DeadlineExceeded) {
 		err = &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no document %q", f.Bucket, f.Key)}
 	}
@@ -198,16 +189,16 @@ func (f *documentFlags) on(
 		m, err = bucket.Map(ctx)
 	}
 	if err == nil {
-		doc := shownDocument{Key: f.Key, VB: m.VBucketOf(f.Key), CAS: item.CAS, Flags: item.Flags}
+		doc := documentJSON{Key: f.Key, VB: m.VBucketOf(f.Key), CAS: item.CAS, Flags: item.Flags}
 		doc.Node, _ = m.Active(doc.VB)
 		err = show(doc, item.Value)
 	}
-	return report.status(err, s)
+	return (&managerFlags{JSON: f.JSON}).status(err, s)
 }
 
-func (c *getCommand) run(args []string, s streams) int {
+func (c *getCommand) run(s streams) int {
 	get := func(ctx context.Context, bucket *kvclient.Client) (kv.Item, error) { return bucket.Get(ctx, c.Key) }
-	return c.on(args, s, get, func(doc shownDocument, value []byte) (err error) {
+	return c.request(s, get, func(doc documentJSON, value []byte) (err error) {
 		switch {
 		case c.JSON && utf8.Valid(value):
 			doc.Text = new(string(value))
@@ -224,8 +215,8 @@ func (c *getCommand) run(args []string, s streams) int {
 	})
 }
 
-func (c *setCommand) run(args []string, s streams) int {
-	return c.on(args, s, func(ctx context.Context, bucket *kvclient.Client) (item kv.Item, err error) {
+func (c *setCommand) run(s streams) int {
+	return c.request(s, func(ctx context.Context, bucket *kvclient.Client) (item kv.Item, err error) {
 		if item.Value, err = c.value(ctx, s); err != nil {
 			return item, err
 		}
@@ -236,7 +227,7 @@ func (c *setCommand) run(args []string, s streams) int {
 			item.CAS, err = bucket.Set(ctx, c.Key, item)
 		}
 		return item, err
-	}, func(doc shownDocument, value []byte) error {
+	}, func(doc documentJSON, value []byte) error {
 		if c.JSON {
 			printJSON(s.out, doc)
 		} else {

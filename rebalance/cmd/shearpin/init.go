@@ -18,7 +18,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -46,7 +45,7 @@ var initTemplate string
 // defaultBucket is the default of --bucket.
 const defaultBucket = "default"
 
-// tokenFile is as in init.yaml.
+// tokenFile must match init.yaml.
 const tokenFile = "admin.token"
 
 func (c *initCommand) validate() error {
@@ -64,19 +63,19 @@ func (c *initCommand) validate() error {
 		name, addr, _ := strings.Cut(text, "=")
 		i := slices.IndexFunc(c.nodes, func(n rebalance.Node) bool { return n.Name == name })
 		if i < 0 || addr == "" {
-			return &demo.FlagError{Flag: "--agent", Value: text, Why: "must be NAME=HOST:PORT, with the name of a --node"}
+			return badFlag("--agent", text, "must be NAME=HOST:PORT, with the name of a --node")
 		}
 		c.nodes[i].Agent = addr
 	}
 	for i, node := range c.nodes {
 		if slips := config.Slips(node, c.nodes[:i]); len(slips) > 0 {
-			return &demo.FlagError{Flag: "--node", Value: printable.Text(c.Node[i]), Why: slips[0].Why}
+			return badFlag("--node", printable.Text(c.Node[i]), slips[0].Why)
 		}
 	}
 	return cmp.Or(checkPath("--config", c.Config), c.validateHosts())
 }
 
-func (c *initCommand) run(_ []string, s streams) int {
+func (c *initCommand) run(s streams) int {
 	script := &planFlags{folderFlags: folderFlags{Folder: c.Folder, SSHUser: c.SSHUser}, Script: true}
 	if c.replaces() {
 		return script.locked(s, func() int { return c.replace(script, s) })
@@ -143,18 +142,6 @@ func (c *initCommand) write(text []byte, token string) error {
 	return nil
 }
 
-// createNew creates a file with exactly this mode. On failure it removes the file, because a partial one would block the next attempt.
-func createNew(path string, text []byte, mode fs.FileMode) error {
-	err := create(path, text, mode)
-	if err == nil {
-		err = os.Chmod(path, mode)
-	}
-	if err != nil && !errors.Is(err, fs.ErrExist) {
-		_ = os.Remove(path) // the file may not have been created
-	}
-	return err
-}
-
 // bucketFlags are the settings of the first bucket.
 type bucketFlags struct {
 	VBuckets *int         `name:"vbuckets" placeholder:"N" help:"The first bucket's number of vbuckets; cannot be changed later (1024)."`
@@ -170,12 +157,12 @@ func (f bucketFlags) settings() layout.BucketSettings {
 func (c *initCommand) checkBucket(nodes int) error {
 	switch err := kv.CheckBucketName(c.Bucket); {
 	case err != nil:
-		return &demo.FlagError{Flag: "--bucket", Value: c.Bucket, Why: err.Error()}
+		return badFlag("--bucket", c.Bucket, err.Error())
 	case c.VBuckets != nil && (*c.VBuckets < 1 || *c.VBuckets > settings.MaxVBuckets):
-		return &demo.FlagError{Flag: "--vbuckets", Value: strconv.Itoa(*c.VBuckets), Why: fmt.Sprintf("must be 1 to %d", settings.MaxVBuckets)}
+		return badFlag("--vbuckets", *c.VBuckets, fmt.Sprintf("must be 1 to %d", settings.MaxVBuckets))
 	case c.Replicas != nil && (*c.Replicas < 0 || *c.Replicas > min(settings.MaxReplicas, nodes-1)):
 		why := fmt.Sprintf("must be 0 to %d, and less than the number of nodes (%d)", settings.MaxReplicas, nodes)
-		return &demo.FlagError{Flag: "--replicas", Value: strconv.Itoa(*c.Replicas), Why: why}
+		return badFlag("--replicas", *c.Replicas, why)
 	}
 	return nil
 }

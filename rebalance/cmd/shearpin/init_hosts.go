@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -17,13 +16,13 @@ import (
 
 // hostFlags make init write the files of a whole cluster.
 type hostFlags struct {
-	Host      []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine that will run a real engine and its agent; may be repeated. For a running cluster, see shearpin machines."`
+	Host      []string `sep:"none" placeholder:"NAME=ADDRESS[,GROUP]" help:"A machine for an engine and its agent; may be repeated. To add more later, see shearpin machines."`
 	Retire    []string `placeholder:"NAME" help:"A machine to take out of the cluster, dead or alive. A new --host takes over its manager, and may have the same name or address."`
-	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"The other addresses of a machine, for its certificates. etcd needs those that the machine sends from. For an existing machine, this implies --renew."`
+	Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"${addresses} For an existing machine, this implies --renew."`
 	Folder    string   `placeholder:"DIR" help:"The folder for the files of all machines. Default: ./cluster."`
 	SSHUser   string   `name:"ssh-user" placeholder:"NAME" help:"Log in as this user with sudo, instead of root. The folder remembers it."`
-	Managers  int      `placeholder:"N" help:"Number of managers: 1, or 3 with etcd. They run on the first machines listed. Default: 3 if there are at least 3 machines. A cluster with 1 can grow to 3."`
-	Daemon    string   `placeholder:"PATH" help:"Path of the engine binary on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node instead."`
+	Managers  int      `placeholder:"N" help:"Number of managers, on the first machines: 1, or 3 with etcd. Default: 3 if there are enough machines. 1 can grow to 3 later."`
+	Daemon    string   `placeholder:"PATH" help:"Path of the engine on the machines (/opt/couchbase/bin/memcached). For a trial, --daemon=embedded runs Shearpin's own KV node."`
 	Renew     bool     `help:"Renew the certificates of all machines."`
 
 	hosts     []layout.Host
@@ -50,7 +49,7 @@ func (c *initCommand) validateHosts() error {
 	for _, text := range c.Host {
 		host, err := layout.ParseHost(text)
 		if err != nil {
-			return &demo.FlagError{Flag: "--host", Value: printable.Text(text), Why: err.Error()}
+			return badFlag("--host", printable.Text(text), err.Error())
 		}
 		c.hosts = append(c.hosts, host)
 	}
@@ -61,8 +60,8 @@ func (c *initCommand) validateHosts() error {
 	return (&folderFlags{c.Folder, c.SSHUser}).validate()
 }
 
-// described returns the cluster that the folder describes, or a new one without hosts.
-func (c *initCommand) described() (*layout.Cluster, error) {
+// readOrNew returns the cluster that the folder describes, or a new one without hosts.
+func (c *initCommand) readOrNew() (*layout.Cluster, error) {
 	known, err := layout.Read(c.Folder)
 	if err == nil && known == nil && (c.Renew || len(c.Retire) > 0 || len(c.hosts) == 0) { // its private folder may have been moved away
 		err = new(layout.Cluster).CheckIntact(c.Folder)
@@ -109,8 +108,8 @@ func (c *initCommand) alter(cluster *layout.Cluster) (changes bool, err error) {
 }
 
 // writeCluster writes the folders, and carries out the plan that makes the machines match them.
-func (c *initCommand) writeCluster(how *planFlags, s streams) int {
-	cluster, err := c.described()
+func (c *initCommand) writeCluster(flags *planFlags, s streams) int {
+	cluster, err := c.readOrNew()
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
@@ -132,16 +131,17 @@ func (c *initCommand) writeCluster(how *planFlags, s streams) int {
 	} else {
 		plan = c.startPlan(cluster, added, running, s)
 	}
-	if err := how.confirm(plan, s); err != nil {
+	if err := flags.confirm(plan, s); err != nil {
 		return fail(err, exitFailed, s)
 	}
-	if err := how.prepare(func() error { return cluster.Write(c.Folder, c.Renew) }); err != nil {
+	if err := flags.prepare(func() error { return cluster.Write(c.Folder, c.Renew) }); err != nil {
 		return fail(err, exitFailed, s)
 	}
 	if end, short, err := layout.CutShort(c.Folder); err != nil {
 		return fail(err, exitFailed, s)
 	} else if short {
-		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day. See the runbook \"Replace the CAs\".\n", end.Format(time.DateOnly))
+		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day. See the runbook \"Replace the CAs\".\n",
+			end.Format(time.DateOnly))
 	}
 	warnOfAutoFailover(cluster, s)
 	unmonitored, err := cluster.WithoutReadToken(c.Folder)
@@ -153,7 +153,7 @@ func (c *initCommand) writeCluster(how *planFlags, s streams) int {
 	if len(unmonitored) > 0 {
 		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
 	}
-	return how.carryOut(plan, s)
+	return flags.execute(plan, s)
 }
 
 // startPlan is for a request that only adds nodes or renews the certificates of the running hosts.
@@ -184,7 +184,7 @@ func (c *initCommand) parseAddresses() error {
 	for _, text := range c.Addresses {
 		name, addresses, err := layout.ParseAddresses(text)
 		if err != nil {
-			return &demo.FlagError{Flag: "--addresses", Value: printable.Text(text), Why: err.Error()}
+			return badFlag("--addresses", printable.Text(text), err.Error())
 		}
 		c.addresses[name] = append(c.addresses[name], addresses...)
 		// Even if the folder has these addresses, the machine may not have its certificates yet.

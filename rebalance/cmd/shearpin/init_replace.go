@@ -5,13 +5,12 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
 // replaceFlags make init replace the CAs or the secrets of a cluster that it has written.
 type replaceFlags struct {
-	ReplaceCA      string   `name:"replace-ca" placeholder:"STEP" help:"Replace the CAs and all keys while the cluster runs, in three steps: trust, switch and drop. See the runbook."`
+	ReplaceCA      string   `name:"replace-ca" placeholder:"STEP" help:"Replace the CAs and all keys without downtime, in three steps: trust, switch and drop. See the runbook."`
 	Without        []string `placeholder:"NAME" help:"Leave a machine that is down out of the steps trust and switch."`
 	ReplaceSecrets bool     `help:"Replace the engines' password and the tokens while the cluster runs."`
 }
@@ -29,7 +28,7 @@ func (c *initCommand) validateReplacement() error {
 	others := len(c.Node)+len(c.Agent) > 0 || c.System || c.Config != defaultConfig || c.Bucket != defaultBucket || c.wholeCluster() || c.Daemon != ""
 	switch {
 	case c.ReplaceCA != "" && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch && c.ReplaceCA != stepDrop:
-		return &demo.FlagError{Flag: "--replace-ca", Value: c.ReplaceCA, Why: "must be trust, switch or drop"}
+		return badFlag("--replace-ca", c.ReplaceCA, "must be trust, switch or drop")
 	case len(c.Without) > 0 && c.ReplaceCA != stepTrust && c.ReplaceCA != stepSwitch:
 		return errors.New("--without is only for the steps trust and switch; the others need all machines, so retire one that is gone")
 	case others, c.bucketFlags != (bucketFlags{}), c.ReplaceCA != "" && c.ReplaceSecrets:
@@ -40,7 +39,7 @@ func (c *initCommand) validateReplacement() error {
 }
 
 // replace prepares the folder for a step, and carries out its plan.
-func (c *initCommand) replace(how *planFlags, s streams) int {
+func (c *initCommand) replace(flags *planFlags, s streams) int {
 	cluster, err := layout.Read(c.Folder)
 	switch {
 	case err != nil:
@@ -82,16 +81,16 @@ func (c *initCommand) replace(how *planFlags, s streams) int {
 		next = "use the new tokens in " + layout.Access(c.Folder, tokenFile) + " and in Prometheus's folder."
 	}
 	if err = c.checkOrder(); err == nil {
-		err = how.confirm(plan, s)
+		err = flags.confirm(plan, s)
 	}
 	if err == nil {
-		err = how.prepare(func() error { return prepare(c.Folder) })
+		err = flags.prepare(func() error { return prepare(c.Folder) })
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	exit := how.carryOut(plan, s)
-	if how.Script {
+	exit := flags.execute(plan, s)
+	if flags.Script {
 		fmt.Fprintln(s.err, "When the script has finished,", next)
 	} else if exit == exitComplete {
 		fmt.Fprintln(s.err, "Now", next)

@@ -14,14 +14,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/faulthttp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/hooks"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/standalone"
@@ -38,8 +36,8 @@ type kvnodeCommand struct {
 	Listen     string         `default:"127.0.0.1:11210" placeholder:"ADDR" help:"Address for clients (${default}); port 0 picks a free one."`
 	Name       string         `default:"n0" placeholder:"NAME" help:"The node's name in vbucket maps (${default})."`
 	Data       string         `placeholder:"DIR" help:"Directory for the buckets. Default: in memory only."`
-	Bucket     []string       `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Create this bucket at startup and serve it until a manager takes over the node; may be repeated. QUOTA is its memory quota, such as 2GiB (256MiB)."`
-	User       string         `placeholder:"NAME" help:"Require clients to log in as this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: no authentication."`
+	Bucket     []string       `placeholder:"NAME:VBUCKETS[:QUOTA]" sep:"none" help:"Serve this bucket until a manager takes over; may be repeated. QUOTA is for memory (256MiB)."`
+	User       string         `placeholder:"NAME" help:"Require a login as this user, with the password in the environment variable SHEARPIN_PASSWORD. Default: none."`
 	Role       []cluster.Role `placeholder:"ROLE:BUCKET" help:"Limit --user to this role, to test an application; may be repeated. Default: the user may do everything."`
 	Engine     string         `default:"8.0" enum:"8.0,7.2" placeholder:"VERSION" help:"Engine version to emulate: ${enum} (${default})."`
 	OnDemand   bool           `help:"After a restart, do not load a bucket until a manager creates it again, like a real engine."`
@@ -62,22 +60,22 @@ func (c *kvnodeCommand) validate() error {
 		count, size, withQuota := strings.Cut(rest, ":")
 		vbuckets, err := strconv.Atoi(count)
 		if err != nil || name == "" {
-			return &demo.FlagError{Flag: "--bucket", Value: text, Why: "must be NAME:VBUCKETS or NAME:VBUCKETS:QUOTA"}
+			return badFlag("--bucket", text, "must be NAME:VBUCKETS or NAME:VBUCKETS:QUOTA")
 		}
 		if err := kv.CheckBucketName(name); err != nil && c.Data == "" { // with --data, the bucket may already exist
-			return &demo.FlagError{Flag: "--bucket", Value: text, Why: err.Error()}
+			return badFlag("--bucket", text, err.Error())
 		}
 		if vbuckets < 1 || vbuckets > 65536 { // embedded nodes of earlier releases allowed 65536
-			return &demo.FlagError{Flag: "--bucket", Value: text, Why: "must have 1 to 65535 vbuckets"}
+			return badFlag("--bucket", text, "must have 1 to 65535 vbuckets")
 		}
 		var quota config.Bytes
 		if withQuota {
 			if err := quota.UnmarshalText([]byte(size)); err != nil {
-				return &demo.FlagError{Flag: "--bucket", Value: text, Why: "its quota " + err.Error()}
+				return badFlag("--bucket", text, "its quota "+err.Error())
 			}
 		}
 		if slices.ContainsFunc(c.buckets, func(b standalone.Bucket) bool { return b.Name == name }) {
-			return &demo.FlagError{Flag: "--bucket", Value: text, Why: "is given twice"}
+			return badFlag("--bucket", text, "is given twice")
 		}
 		c.buckets = append(c.buckets, standalone.Bucket{Name: name, VBuckets: vbuckets, Quota: int64(quota)})
 	}
@@ -85,7 +83,7 @@ func (c *kvnodeCommand) validate() error {
 		return err
 	}
 	if (c.User == "") != (os.Getenv(passwordVariable) == "") {
-		return &demo.FlagError{Flag: "--user", Value: strconv.Quote(c.User), Why: "needs a name and a password in " + passwordVariable + ", or neither"}
+		return badFlag("--user", strconv.Quote(c.User), "needs a name and a password in "+passwordVariable+", or neither")
 	}
 	if len(c.Role) > 0 {
 		if c.User == "" || len(c.buckets) == 0 {
@@ -97,25 +95,25 @@ func (c *kvnodeCommand) validate() error {
 		}
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
-		return &demo.FlagError{Flag: "--listen", Value: c.Listen, Why: "must be HOST:PORT"}
+		return badFlag("--listen", c.Listen, "must be HOST:PORT")
 	}
 	if _, _, err := net.SplitHostPort(c.Management); c.Management != "" && err != nil {
-		return &demo.FlagError{Flag: "--management", Value: c.Management, Why: "must be HOST:PORT"}
+		return badFlag("--management", c.Management, "must be HOST:PORT")
 	}
 	if c.OnDemand && len(c.buckets) > 0 {
-		return &demo.FlagError{Flag: "--on-demand", Value: "true", Why: "cannot be combined with --bucket: that is for nodes without a manager"}
+		return badFlag("--on-demand", "true", "cannot be combined with --bucket: that is for nodes without a manager")
 	}
 	if c.Management != "" && len(c.buckets) == 0 {
-		return &demo.FlagError{Flag: "--management", Value: c.Management, Why: "needs --bucket"}
+		return badFlag("--management", c.Management, "needs --bucket")
 	}
 	if c.Admin == "" {
 		return nil
 	}
 	if _, _, err := net.SplitHostPort(c.Admin); err != nil {
-		return &demo.FlagError{Flag: "--admin", Value: c.Admin, Why: "must be HOST:PORT"}
+		return badFlag("--admin", c.Admin, "must be HOST:PORT")
 	}
 	if !c.Anywhere && !loopback.Is(c.Admin) {
-		return &demo.FlagError{Flag: "--admin", Value: c.Admin, Why: "other machines could reach it and break the node; --anywhere allows that"}
+		return badFlag("--admin", c.Admin, "other machines could reach it and break the node; --anywhere allows that")
 	}
 	return nil
 }
@@ -130,8 +128,8 @@ type ready struct {
 }
 
 // run serves until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
-func (c *kvnodeCommand) run(_ []string, s streams) int {
-	collectOften()
+func (c *kvnodeCommand) run(s streams) int {
+	collectGarbageOften()
 	script := fault.NewScript(c.Seed)
 	node, err := c.start(script, s)
 	if err != nil {
@@ -155,26 +153,14 @@ func (c *kvnodeCommand) run(_ []string, s streams) int {
 			<-s.signals
 		}
 	}
-	closeHTTP := func() {
+	closed := closeWithin(shutdownTimeout, "node", func(context.Context) error {
 		closeAdmin()
 		if clients != nil {
 			_ = clients.Close() // requests still open do not matter now
 		}
-	}
-	if stopped := stop(node, closeHTTP, s.signals); err == nil {
-		err = stopped
-	}
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
-}
-
-func (c *kvnodeCommand) version() kvnode.Version {
-	if c.Engine == kvnode.Version72.String() {
-		return kvnode.Version72
-	}
-	return kvnode.Version80
+		return node.Close()
+	}, s)
+	return finish(cmp.Or(err, closed), s)
 }
 
 func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, error) {
@@ -182,16 +168,19 @@ func (c *kvnodeCommand) start(script *fault.Script, s streams) (*kvnode.Node, er
 	if err != nil {
 		return nil, err
 	}
-	var asks kvnode.Interceptor
+	var interceptor kvnode.Interceptor
 	if c.Hooks != "" {
-		if asks, err = hooks.Dial(context.Background(), c.Hooks); err != nil {
+		if interceptor, err = hooks.Dial(context.Background(), c.Hooks); err != nil {
 			return nil, fmt.Errorf("--hooks: %w", err)
 		}
 	}
 	options := kvnode.Options{
-		Name: c.Name, Addr: c.Listen, TLS: secured, Dir: c.Data, User: c.User, Password: os.Getenv(passwordVariable), Faults: script, Hooks: asks,
-		Version: c.version(), BucketsOnDemand: c.OnDemand,
+		Name: c.Name, Addr: c.Listen, TLS: secured, Dir: c.Data, User: c.User, Password: os.Getenv(passwordVariable), Faults: script, Hooks: interceptor,
+		Version: kvnode.Version80, BucketsOnDemand: c.OnDemand,
 		Log: slog.New(slog.NewTextHandler(s.err, nil)),
+	}
+	if c.Engine == kvnode.Version72.String() {
+		options.Version = kvnode.Version72
 	}
 	if c.limited == nil {
 		return kvnode.Start(options)
@@ -217,12 +206,12 @@ func (c *kvnodeCommand) serveClients(node *kvnode.Node, s streams) (*standalone.
 	}
 	for _, b := range c.buckets {
 		flag := fmt.Sprintf("%s:%d", b.Name, b.VBuckets)
-		there := node.VBuckets(b.Name)
-		if there != 0 && there != b.VBuckets {
-			return nil, &demo.FlagError{Flag: "--bucket", Value: flag, Why: fmt.Sprintf("exists with %d vbuckets", there)}
+		existing := node.VBuckets(b.Name)
+		if existing != 0 && existing != b.VBuckets {
+			return nil, badFlag("--bucket", flag, fmt.Sprintf("exists with %d vbuckets", existing))
 		}
-		if err := kv.CheckBucketName(b.Name); err != nil && there == 0 { // a manager would refuse it; earlier releases did not
-			return nil, &demo.FlagError{Flag: "--bucket", Value: flag, Why: err.Error()}
+		if err := kv.CheckBucketName(b.Name); err != nil && existing == 0 { // a manager would refuse it; earlier releases did not
+			return nil, badFlag("--bucket", flag, err.Error())
 		}
 	}
 	secured, err := c.TLS.config()
@@ -296,28 +285,9 @@ func (c *kvnodeCommand) serveFaults(script *fault.Script, node *kvnode.Node, cli
 	return addr, end, err
 }
 
-// stop closes the API and the node.
-func stop(node *kvnode.Node, closeAdmin func(), signals <-chan os.Signal) error {
-	closed := make(chan error, 1)
-	go func() {
-		closeAdmin()
-		closed <- node.Close()
-	}()
-	limit := time.NewTimer(overtime)
-	defer limit.Stop()
-	select {
-	case err := <-closed:
-		return err
-	case <-signals:
-		return fmt.Errorf("%w twice: exiting without cleaning up", errInterrupted)
-	case <-limit.C:
-		return fmt.Errorf("the node did not shut down within %v", overtime)
-	}
-}
-
-// collectOften makes the garbage collector start when the heap has grown by a quarter; by default, it may double. That is nearly free, because the
+// collectGarbageOften makes the garbage collector start when the heap has grown by a quarter; by default, it may double. That is nearly free, because the
 // embedded node's documents need little scanning. GOGC overrides this setting.
-func collectOften() {
+func collectGarbageOften() {
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(25)
 	}

@@ -110,12 +110,16 @@ func askManagement(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 // When a node is being stopped, the first signal has already come; the next one does not wait for anything.
-func TestANodeThatDoesNotCloseIsLeftByTheSecondSignal(t *testing.T) {
+func TestTheSecondSignalDoesNotWaitForTheNodeToClose(t *testing.T) {
 	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
 	require.NoError(t, err)
 	signals, release := make(chan os.Signal, 1), make(chan struct{})
 	signals <- os.Interrupt
-	require.ErrorIs(t, stop(node, func() { <-release }, signals), errInterrupted)
+	closeNode := func(context.Context) error {
+		<-release
+		return node.Close()
+	}
+	require.ErrorIs(t, closeWithin(shutdownTimeout, "node", closeNode, streams{signals: signals}), errInterrupted)
 	close(release)
 	require.NoError(t, node.Close())
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
@@ -24,9 +23,9 @@ func (f *tlsFlags) validate() error {
 	}
 	switch {
 	case (f.Certificate == "") != (f.Key == ""):
-		return &demo.FlagError{Flag: "--tls-cert", Value: strconv.Quote(f.Certificate), Why: "must be given together with --tls-key"}
+		return badFlag("--tls-cert", strconv.Quote(f.Certificate), "must be given together with --tls-key")
 	case f.CA != "" && f.Certificate == "":
-		return &demo.FlagError{Flag: "--tls-ca", Value: f.CA, Why: "needs --tls-cert"}
+		return badFlag("--tls-ca", f.CA, "needs --tls-cert")
 	}
 	return nil
 }
@@ -35,12 +34,9 @@ func (f *tlsFlags) validate() error {
 const maxPEM = 1 << 20
 
 func (f *tlsFlags) pair() (tls.Certificate, error) {
-	certificate, err := textfile.Read(f.Certificate, maxPEM)
-	if err != nil {
-		return tls.Certificate{}, err
-	}
-	key, err := textfile.Read(f.Key, maxPEM)
-	if err != nil {
+	certificate, certificateErr := textfile.Read(f.Certificate, maxPEM)
+	key, keyErr := textfile.Read(f.Key, maxPEM)
+	if err := cmp.Or(certificateErr, keyErr); err != nil {
 		return tls.Certificate{}, err
 	}
 	return tls.X509KeyPair(certificate, key)
@@ -65,7 +61,7 @@ func (f *tlsFlags) config() (*tls.Config, error) {
 	}
 	config.ClientAuth, config.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool()
 	if !config.ClientCAs.AppendCertsFromPEM(authorities) {
-		return nil, &demo.FlagError{Flag: "--tls-ca", Value: f.CA, Why: "contains no certificate"}
+		return nil, badFlag("--tls-ca", f.CA, "contains no certificate")
 	}
 	return config, nil
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
-func TestANodeSpeaksTLSAsItIsTold(t *testing.T) {
+func TestANodeUsesTLSAsItsFlagsSay(t *testing.T) {
 	certificate, key, trust := webtest.Certify(t, t.TempDir())
 	for name, c := range map[string]struct {
 		flags []string
@@ -44,7 +44,7 @@ func TestANodeSpeaksTLSAsItIsTold(t *testing.T) {
 	}
 }
 
-func TestFilesForTLSThatCannotBeUsed(t *testing.T) {
+func TestUnusableTLSFilesAreRefused(t *testing.T) {
 	certificate, key, _ := webtest.Certify(t, t.TempDir())
 	for want, c := range map[string]struct {
 		status int

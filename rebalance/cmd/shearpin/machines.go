@@ -48,12 +48,16 @@ func (f *planFlags) confirm(plan *layout.Plan, s streams) error {
 	if !isTerminal(s.in) {
 		return errors.New("nothing has changed; --yes runs this plan")
 	}
+	return awaitYes(s)
+}
+
+func awaitYes(s streams) error {
 	ctx, done := interruptible(s)
 	defer done()
 	return awaitTyped(ctx, "yes", s)
 }
 
-// prepare lets write change the folder for a plan. [folderFlags.locked] puts the folder back, unless the plan changes a machine or is printed.
+// prepare takes a snapshot of the folder, and then calls write. [folderFlags.locked] restores the snapshot, unless the plan changes a machine or is printed.
 func (f *planFlags) prepare(write func() error) error {
 	if err := layout.TakeSnapshot(f.Folder); err != nil {
 		return err
@@ -64,8 +68,8 @@ func (f *planFlags) prepare(write func() error) error {
 	return layout.RememberUser(f.Folder, f.SSHUser)
 }
 
-// carryOut runs a plan or prints its script, and returns the exit status.
-func (f *planFlags) carryOut(plan *layout.Plan, s streams) int {
+// execute runs a plan or prints its script, and returns the exit status.
+func (f *planFlags) execute(plan *layout.Plan, s streams) int {
 	if !f.Script {
 		return f.runPlan(plan, s)
 	}
@@ -85,8 +89,7 @@ func (f *planFlags) asInit(hosts hostFlags, replace replaceFlags, s streams) int
 	hosts.Folder, hosts.SSHUser = f.Folder, f.SSHUser
 	c := initCommand{Config: defaultConfig, Bucket: defaultBucket, hostFlags: hosts, replaceFlags: replace}
 	if err := c.validate(); err != nil {
-		var wrong *demo.FlagError
-		if errors.As(err, &wrong) && wrong.Flag == "--host" {
+		if wrong, ok := errors.AsType[*demo.FlagError](err); ok && wrong.Flag == "--host" {
 			wrong.Flag = "machine" // this command takes machines as arguments, not with --host
 		}
 		return fail(err, exitUsage, s)
@@ -107,7 +110,7 @@ type (
 	certifyFlags struct {
 		planFlags
 
-		Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"The other addresses of a machine, for its certificates. etcd needs those that the machine sends from."`
+		Addresses []string `sep:"none" placeholder:"NAME=ADDRESS,..." help:"${addresses}"`
 	}
 	newMachineFlags struct {
 		certifyFlags
@@ -141,29 +144,29 @@ type (
 	machinesSecretsCommand struct{ planFlags }
 )
 
-func (c *machinesAddCommand) run(_ []string, s streams) int {
+func (c *machinesAddCommand) run(s streams) int {
 	if len(c.New) == 0 && c.Managers == 0 {
 		return fail(errors.New("name the new machines as NAME=ADDRESS, or use --managers 3"), exitUsage, s)
 	}
 	return c.asInit(hostFlags{Host: c.New, Managers: c.Managers, Addresses: c.Addresses, Daemon: c.Daemon}, replaceFlags{}, s)
 }
 
-func (c *machinesReplaceCommand) run(_ []string, s streams) int {
+func (c *machinesReplaceCommand) run(s streams) int {
 	return c.asInit(hostFlags{Retire: strings.Split(c.Old, ","), Host: c.New, Addresses: c.Addresses, Daemon: c.Daemon}, replaceFlags{}, s)
 }
 
-func (c *machinesRetireCommand) run(_ []string, s streams) int {
+func (c *machinesRetireCommand) run(s streams) int {
 	return c.asInit(hostFlags{Retire: c.Names}, replaceFlags{}, s)
 }
 
-func (c *machinesRenewCommand) run(_ []string, s streams) int {
+func (c *machinesRenewCommand) run(s streams) int {
 	return c.asInit(hostFlags{Renew: true, Addresses: c.Addresses}, replaceFlags{}, s)
 }
 
-func (c *machinesCACommand) run(_ []string, s streams) int {
+func (c *machinesCACommand) run(s streams) int {
 	return c.asInit(hostFlags{}, replaceFlags{ReplaceCA: c.Step, Without: c.Without}, s)
 }
 
-func (c *machinesSecretsCommand) run(_ []string, s streams) int {
+func (c *machinesSecretsCommand) run(s streams) int {
 	return c.asInit(hostFlags{}, replaceFlags{ReplaceSecrets: true}, s)
 }

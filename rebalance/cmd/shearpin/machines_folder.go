@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
@@ -22,7 +21,7 @@ type folderFlags struct {
 
 func (f *folderFlags) validate() error {
 	if err := layout.CheckUser(cmp.Or(f.SSHUser, "root")); err != nil {
-		return &demo.FlagError{Flag: "--ssh-user", Value: printable.Text(f.SSHUser), Why: err.Error()}
+		return badFlag("--ssh-user", printable.Text(f.SSHUser), err.Error())
 	}
 	return checkPath("--folder", f.Folder)
 }
@@ -44,7 +43,7 @@ var errPlanRunning = errors.New("another command is working on these machines: r
 func (f *folderFlags) locked(s streams, work func() int) int {
 	folder, err := os.Open(f.Folder)
 	if err != nil {
-		return work() // which reports the error, if it is one
+		return work() // which fails if it needs the folder
 	}
 	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
 	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
@@ -109,7 +108,7 @@ type (
 	machinesSealCommand struct{ machinesCancelCommand }
 )
 
-func (c *machinesUpdateCommand) run(_ []string, s streams) int {
+func (c *machinesUpdateCommand) run(s streams) int {
 	return c.locked(s, func() int {
 		for { // the machines that an update reveals may know of later changes
 			if updated, exit := c.update(s); !updated {
@@ -150,7 +149,7 @@ func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
 
 func (c *machinesCancelCommand) validate() error { return checkPath("--folder", c.Folder) }
 
-func (c *machinesCancelCommand) run(_ []string, s streams) int {
+func (c *machinesCancelCommand) run(s streams) int {
 	folder, killed := &folderFlags{Folder: c.Folder}, layout.BeforeCommand.Exists(c.Folder)
 	return folder.locked(s, func() int {
 		restored, err := layout.BeforeScripts.Restore(c.Folder)
@@ -169,13 +168,10 @@ func (c *machinesCancelCommand) run(_ []string, s streams) int {
 	})
 }
 
-func (c *machinesSealCommand) run(_ []string, s streams) int {
+func (c *machinesSealCommand) run(s streams) int {
 	sealed, err := layout.Seal(c.Folder)
 	if err == nil {
 		_, err = s.out.Write(sealed)
 	}
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(err, s)
 }

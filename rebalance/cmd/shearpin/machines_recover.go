@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
@@ -15,12 +14,12 @@ type machinesRecoverCommand struct {
 
 	Lost   string   `arg:"" help:"The names of all lost machines, with commas."`
 	New    []string `arg:"" optional:"" sep:"none" help:"The new machines, each as NAME=ADDRESS or NAME=ADDRESS,GROUP. They may reuse old names and addresses."`
-	Backup string   `placeholder:"FILE" help:"Take the store from this backup on the surviving manager's machine. Default: from its etcd, or else its nightly backup, or else the nodes."`
+	Backup string   `placeholder:"FILE" help:"A backup of the store on the surviving manager's machine. Default: its etcd, or else its nightly backup, or else the nodes."`
 }
 
 func (c *machinesRecoverCommand) validate() error {
 	if c.Backup != "" && !strings.HasPrefix(c.Backup, "/") {
-		return &demo.FlagError{Flag: "--backup", Value: c.Backup, Why: "must be an absolute path on the surviving manager's machine"}
+		return badFlag("--backup", c.Backup, "must be an absolute path on the surviving manager's machine")
 	}
 	return c.planFlags.validate()
 }
@@ -42,7 +41,7 @@ func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool
 	return cluster, begins, flags.certify(cluster, true)
 }
 
-func (c *machinesRecoverCommand) run(_ []string, s streams) int {
+func (c *machinesRecoverCommand) run(s streams) int {
 	return c.locked(s, func() int { return c.rebuild(s) })
 }
 
@@ -67,14 +66,12 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 	}
 	if begins && c.Script {
 		fmt.Fprintln(s.err, "The script needs a new password and CA in "+c.Folder+", which then no longer matches the old cluster.")
-		ctx, done := interruptible(s)
-		defer done()
-		if err := awaitTyped(ctx, "yes", s); err != nil {
+		if err := awaitYes(s); err != nil {
 			return fail(err, exitFailed, s)
 		}
 	}
 	if err := c.prepare(func() error { return cluster.Write(c.Folder, false) }); err != nil {
 		return fail(err, exitFailed, s)
 	}
-	return c.carryOut(plan, s)
+	return c.execute(plan, s)
 }

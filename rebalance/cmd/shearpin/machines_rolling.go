@@ -24,7 +24,7 @@ type (
 	rollingFlags struct {
 		planFlags
 
-		Timeout time.Duration `default:"10m" help:"How long to wait each time for the cluster to settle, or for a machine to boot (${default}). An engine may take longer to load its data, while it makes progress."`
+		Timeout time.Duration `default:"10m" help:"How long the cluster may take to settle, or a machine to boot (${default}). A warm-up may take longer if it makes progress."`
 	}
 	machinesRestartCommand struct {
 		rollingFlags
@@ -47,15 +47,15 @@ type (
 )
 
 func (f *rollingFlags) validate() error {
-	return cmp.Or(f.planFlags.validate(), (&waitCommand{Settled: true, Timeout: f.Timeout}).validate())
+	return cmp.Or(f.planFlags.validate(), checkPositive("--timeout", f.Timeout))
 }
 
-func (c *machinesRestartCommand) run(_ []string, s streams) int {
+func (c *machinesRestartCommand) run(s streams) int {
 	work := layout.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, AddBackTimeout: min(c.Timeout, longestAddBack)}
 	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
-func (c *machinesUpgradeCommand) run(_ []string, s streams) int {
+func (c *machinesUpgradeCommand) run(s streams) int {
 	contents, err := os.ReadFile(c.Package)
 	if err != nil {
 		return fail(err, exitUsage, s)
@@ -94,21 +94,16 @@ func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	if exit := f.carryOut(plan, s); exit != exitComplete {
+	if exit := f.execute(plan, s); exit != exitComplete {
 		return exit
 	}
-	if err := errors.Join(layout.WriteAccess(f.Folder), layout.RememberUser(f.Folder, f.SSHUser)); err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(errors.Join(layout.WriteAccess(f.Folder), layout.RememberUser(f.Folder, f.SSHUser)), s)
 }
 
 // rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
 func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, status client.Status) (*layout.Plan, error) {
-	var hosts, members []string
-	for _, h := range cluster.Hosts {
-		hosts = append(hosts, h.Name)
-	}
+	hosts := layout.Names(cluster.Hosts)
+	var members []string
 	for _, m := range status.Members {
 		members = append(members, m.Name)
 	}
@@ -135,12 +130,13 @@ func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, statu
 		case b.Replicas == 0:
 			return nil, fmt.Errorf("%s has no replicas that could take over: add one, or accept the downtime with --in-place", b.Name)
 		case b.Replicas == 1:
-			note("%s has one replica, so durable writes to a node's vbuckets pause: they fail from its handover until its rebalance. Reads and other writes keep working.", b.Name)
+			note("%s has one replica, so durable writes to a node's vbuckets pause: they fail from its handover until its rebalance. "+
+				"Reads and other writes keep working.", b.Name)
 		default:
 			note("%s: reads and writes keep working, including durable ones.", b.Name)
 		}
 	}
-	if work.Reboot && len(cluster.ManagerHosts()) < 3 {
+	if work.Reboot && min(cluster.Managers, len(cluster.Hosts)) < 3 {
 		note("While a manager's machine reboots, no manager leads, so nothing is repaired or failed over.")
 	}
 	if work.Leader == "" {
@@ -165,7 +161,7 @@ func leadingHost(hosts []layout.Host, managers *client.Managers) string {
 	return ""
 }
 
-func (c *handOverCommand) run(_ []string, s streams) int {
+func (c *handOverCommand) run(s streams) int {
 	var out bool
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: true, also: func(status client.Status) (missing []string) {
 		out, missing = handedOver(status, c.Node)
@@ -174,15 +170,15 @@ func (c *handOverCommand) run(_ []string, s streams) int {
 	if _, exit := wait.await(s); exit != exitComplete || out {
 		return exit
 	}
-	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(nil, s)
+	return (&failoverCommand{managerFlags: c.managerFlags, Nodes: []string{c.Node}, Graceful: true}).run(s)
 }
 
 // handedOver reports whether an earlier attempt has taken the node out of the map. missing lists the reasons why its machine can't be taken down now.
 func handedOver(status client.Status, node string) (out bool, missing []string) {
-	out = slices.Equal(inactive(status.Members), []string{node}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
+	out = slices.Equal(failedOver(status.Members), []string{node}) && !slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Map.Lost > 0 || b.Map.Nodes[node] != rebalance.CopyCount{}
 	})
-	if !out { // a handover that was interrupted leaves the cluster unbalanced, and only the rebalance at the end of the turn repairs that
+	if !out { // a handover that was interrupted leaves the cluster unbalanced, and only the rebalance after the machine's restart repairs that
 		status.Buckets = slices.Clone(status.Buckets)
 		for i := range status.Buckets {
 			status.Buckets[i].Map.Moving = 0

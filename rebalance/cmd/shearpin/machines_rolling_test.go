@@ -26,7 +26,7 @@ func settledCluster() (*layout.Cluster, client.Status) {
 	return cluster, status
 }
 
-func TestAMachineOnlyTakesItsTurnIfTheClusterCanSpareIt(t *testing.T) {
+func TestAMachineIsOnlyRestartedIfTheClusterCanSpareIt(t *testing.T) {
 	for _, c := range []struct {
 		// out means that n0 has been failed over.
 		out   bool

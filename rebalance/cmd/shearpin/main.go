@@ -17,7 +17,7 @@
 //
 //	shearpin agent --config agent.yaml
 //
-// runs on a KV node's machine and runs the replications into it, for managers whose configuration names it.
+// runs on a KV node's machine, and handles the node's incoming replication for the managers.
 //
 // The exit status is 0 for success, 1 for failure, 2 for a bad command line or configuration, 3 for a rebalance that
 // was stopped on request, and 4 if the manager does not answer.
@@ -29,11 +29,8 @@ import (
 	"syscall"
 )
 
-func main() { os.Exit(mainStatus()) }
-
-func mainStatus() int {
+func main() {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	defer signal.Stop(signals)
-	return run(os.Args[1:], streams{in: os.Stdin, out: os.Stdout, err: os.Stderr, signals: signals})
+	os.Exit(run(os.Args[1:], streams{in: os.Stdin, out: os.Stdout, err: os.Stderr, signals: signals}))
 }

@@ -1,19 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
 // maintenanceCommand manages maintenance windows, in which the manager takes no automatic action.
 type (
 	maintenanceCommand struct {
 		Show maintenanceShowCommand `cmd:"" default:"withargs" help:"Show whether a maintenance window is open."`
-		On   maintenanceOnCommand   `cmd:"" help:"Begin a maintenance window: suspend the janitor, automatic failover, retries, compaction and automatic bucket creation. Replication continues."`
+		On   maintenanceOnCommand   `cmd:"" help:"Suspend the janitor, automatic failover, retries, compaction and automatic bucket creation for a time. Replication continues."`
 		Off  maintenanceOffCommand  `cmd:"" help:"End the maintenance window now, and resume automatic work."`
 	}
 	maintenanceShowCommand struct{ managerFlags }
@@ -25,23 +25,20 @@ type (
 	maintenanceOffCommand struct{ managerFlags }
 )
 
-func (c *maintenanceShowCommand) run(_ []string, s streams) int {
+func (c *maintenanceShowCommand) run(s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).Maintenance, (*console.Console).Maintenance)
 }
 
 func (c *maintenanceOnCommand) validate() error {
-	if c.For <= 0 {
-		return &demo.FlagError{Flag: "--for", Value: c.For.String(), Why: "must be more than 0"}
-	}
-	return c.managerFlags.validate()
+	return cmp.Or(checkPositive("--for", c.For), c.managerFlags.validate())
 }
 
-func (c *maintenanceOnCommand) run(_ []string, s streams) int {
+func (c *maintenanceOnCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Maintenance, error) {
 		return api.StartMaintenance(ctx, c.For)
 	}, (*console.Console).Maintenance)
 }
 
-func (c *maintenanceOffCommand) run(_ []string, s streams) int {
+func (c *maintenanceOffCommand) run(s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).EndMaintenance, (*console.Console).Maintenance)
 }

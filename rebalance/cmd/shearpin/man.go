@@ -15,15 +15,12 @@ type manCommand struct{}
 
 func (*manCommand) validate() error { return nil }
 
-func (*manCommand) run(_ []string, s streams) int {
+func (*manCommand) run(s streams) int {
 	parser, err := grammar(&commandLine{}, s, func(int) {})
 	if err == nil {
 		_, err = io.WriteString(s.out, manPage(parser.Model, thisBuild()))
 	}
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(err, s)
 }
 
 // roff escapes text. Without that, man would print hyphens and quotes that no shell understands.
@@ -72,8 +69,8 @@ func manPage(app *kong.Application, from build) string {
 
 	line(".SH FINDING THE MANAGER\nCommands that ask the manager have these flags too. Their synopsis says\n.IR [manager] .")
 	commands := app.Leaves(true)
-	status := commands[slices.IndexFunc(commands, func(c *kong.Node) bool { return c.Name == "stop" })] // stop has only the common flags
-	flags(status.Flags)
+	stop := commands[slices.IndexFunc(commands, func(c *kong.Node) bool { return c.Name == "stop" })] // stop has only the common flags
+	flags(stop.Flags)
 
 	line(".SH COMMANDS")
 	for _, command := range commands {
@@ -82,10 +79,10 @@ func manPage(app *kong.Application, from build) string {
 			synopsis += " " + argument.ShortSummary()
 		}
 		shared := func(f *kong.Flag) bool {
-			return slices.ContainsFunc(status.Flags, func(s *kong.Flag) bool { return s.Name == f.Name })
+			return slices.ContainsFunc(stop.Flags, func(s *kong.Flag) bool { return s.Name == f.Name })
 		}
 		own := slices.DeleteFunc(slices.Clone(command.Flags), func(f *kong.Flag) bool { return f.Hidden })
-		if _, asks := command.Target.Addr().Interface().(interface{ setTyped(flags []string) }); asks {
+		if _, usesManager := command.Target.Addr().Interface().(interface{ setTyped(flags []string) }); usesManager {
 			synopsis, own = synopsis+" [manager]", slices.DeleteFunc(own, shared)
 		}
 		line(".SS \"%s\"\n%s", roff(synopsis), roff(command.Help))

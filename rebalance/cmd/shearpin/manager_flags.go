@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,7 +18,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
@@ -32,8 +32,8 @@ const (
 
 // managerFlags say which manager to ask and how to print its answer.
 type managerFlags struct {
-	Config  string `placeholder:"FILE" help:"The manager's configuration, which has the address of its control API, or the folder that init --host wrote (cluster.yaml, or else cluster)."`
-	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The address of the manager's control API, instead of --config: the path of a socket, http://HOST:PORT or https://HOST:PORT."`
+	Config  string `placeholder:"FILE" help:"The manager's configuration, or the folder that init --host wrote (cluster.yaml, or else cluster)."`
+	Control string `placeholder:"WHERE" env:"SHEARPIN_CONTROL" help:"The manager's control API, instead of --config: a socket's path, or http[s]://HOST:PORT."`
 	Token   string `name:"token-file" placeholder:"FILE" env:"SHEARPIN_TOKEN_FILE" help:"File with the token for the control API over TCP."`
 	CA      string `name:"ca" placeholder:"FILE" env:"SHEARPIN_CA" help:"PEM file with the certificates to trust for --control https://…. Default: the system's certificates."`
 	Reason  string `placeholder:"TEXT" help:"The reason for this command. The manager records it in its log, its event log, and its reports."`
@@ -49,7 +49,7 @@ func (f *managerFlags) setTyped(flags []string) { f.typed = flags }
 func (f *managerFlags) validate() error {
 	for _, flag := range []struct{ name, value string }{{"--control", f.Control}, {"--token-file", f.Token}, {"--ca", f.CA}} {
 		if f.Config != "" && slices.Contains(f.typed, flag.name) {
-			return &demo.FlagError{Flag: flag.name, Value: flag.value, Why: "cannot be combined with --config, which says where the manager is"}
+			return badFlag(flag.name, flag.value, "cannot be combined with --config, which says where the manager is")
 		}
 		if err := cmp.Or(checkPath("--config", f.Config), checkPath(flag.name, flag.value)); err != nil {
 			return err
@@ -61,13 +61,13 @@ func (f *managerFlags) validate() error {
 	encrypted := strings.HasPrefix(f.Control, "https://")
 	switch {
 	case (encrypted || strings.HasPrefix(f.Control, "http://")) && f.Token == "":
-		return &demo.FlagError{Flag: "--token-file", Value: `""`, Why: "is required for --control http://… and https://…"}
+		return badFlag("--token-file", `""`, "is required for --control http://… and https://…")
 	case f.CA != "" && !encrypted:
-		return &demo.FlagError{Flag: "--ca", Value: f.CA, Why: "needs --control https://…"}
+		return badFlag("--ca", f.CA, "needs --control https://…")
 	case !strings.Contains(f.Control, "://"):
 		if host, port, err := net.SplitHostPort(f.Control); err == nil && !strings.Contains(host, "/") {
 			if _, err := strconv.ParseUint(port, 10, 16); err == nil {
-				return &demo.FlagError{Flag: "--control", Value: f.Control, Why: "write http:// or https:// in front of an address; for a socket, write ./ in front of the path"}
+				return badFlag("--control", f.Control, "write http:// or https:// in front of an address; for a socket, write ./ in front of the path")
 			}
 		}
 		if why := loopback.SocketProblem(f.Control); why != "" {
@@ -77,7 +77,7 @@ func (f *managerFlags) validate() error {
 	return nil
 }
 
-// client connects to the manager that the flags name.
+// client connects to the manager that the flags name, and adds --reason to its requests.
 func (f *managerFlags) client() (*client.Client, error) {
 	api, err := f.connect()
 	if err != nil {
@@ -90,12 +90,13 @@ func (f *managerFlags) connect() (*client.Client, error) {
 	if f.Config == "" && f.Control != "" {
 		return f.connectTo(f.Control)
 	}
-	if path := f.inFolder(); path != "" {
-		return connectFromFolder(path)
-	}
-	c, err := config.LoadControl(f.path())
-	if err != nil {
+	inFolder := f.inFolder()
+	c, err := config.LoadControl(cmp.Or(inFolder, f.path()))
+	switch {
+	case err != nil:
 		return nil, err
+	case inFolder != "":
+		return connectRemote(c, inFolder)
 	}
 	return connectConfigured(c)
 }
@@ -111,12 +112,8 @@ func (f *managerFlags) inFolder() string {
 	return filepath.Join(folder, found[0])
 }
 
-// connectFromFolder connects to the managers of a configuration that is meant for another machine, so its socket is of no use.
-func connectFromFolder(path string) (*client.Client, error) {
-	c, err := config.LoadControl(path)
-	if err != nil {
-		return nil, err
-	}
+// connectRemote connects to the managers of a configuration that is meant for another machine, so its socket is of no use.
+func connectRemote(c *config.Config, path string) (*client.Client, error) {
 	if len(c.Managers) == 0 {
 		host, _, hostErr := net.SplitHostPort(c.Management.Advertise)
 		_, port, portErr := net.SplitHostPort(c.Control.Listen)
@@ -191,40 +188,40 @@ func (f *managerFlags) connectTo(where string) (*client.Client, error) {
 	if scheme == "http" {
 		return client.NewTCPClient(addr, token), nil
 	}
-	files, err := kv.NewTLSFiles(kv.TLSPaths{CA: f.CA}, nil)
+	trusted, err := trustCA(f.CA)
+	if err != nil {
+		return nil, err
+	}
+	return client.NewTLSClient(addr, token, trusted), nil
+}
+
+// trustCA returns the TLS configuration for the value of --ca.
+func trustCA(path string) (*tls.Config, error) {
+	files, err := kv.NewTLSFiles(kv.TLSPaths{CA: path}, nil)
 	if err != nil {
 		return nil, fmt.Errorf("--ca: %w", err)
 	}
-	trusted, err := files.Config()
-	return client.NewTLSClient(addr, token, trusted), err
+	return files.Config()
 }
 
-func (f *managerFlags) path() string {
-	if f.Config == "" {
-		return defaultConfig
-	}
-	return f.Config
-}
+func (f *managerFlags) path() string { return cmp.Or(f.Config, defaultConfig) }
 
-// found is like path, but falls back to the folder that init wrote.
-func (f *managerFlags) found() string { return cmp.Or(f.inFolder(), f.path()) }
+// configFile is like path, but falls back to the folder that init wrote.
+func (f *managerFlags) configFile() string { return cmp.Or(f.inFolder(), f.path()) }
 
 // ask runs work against the manager and returns the exit status. The first signal cancels it.
 func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.Client) error) int {
 	api, err := f.client()
 	if err != nil {
-		f.tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, f.JSON, s)
 	}
 	defer api.Close()
 	ctx, done := interruptible(s)
 	defer done()
 	err = work(ctx, api)
-	var unreachable *client.UnreachableError
-	if errors.As(err, &unreachable) && (f.Config != "" || f.Control == "") && f.inFolder() == "" {
+	if errors.As(err, new(*client.UnreachableError)) && (f.Config != "" || f.Control == "") && f.inFolder() == "" {
 		if _, wrong := config.Load(f.path()); wrong != nil { // no manager can be running with an invalid configuration
-			f.tell(wrong, s)
-			return exitUsage
+			return reportError(wrong, exitUsage, f.JSON, s)
 		}
 	}
 	return f.status(err, s)
@@ -232,53 +229,55 @@ func (f *managerFlags) ask(s streams, work func(ctx context.Context, c *client.C
 
 // status reports err, if any, and returns its exit status.
 func (f *managerFlags) status(err error, s streams) int {
-	if err == nil {
+	switch {
+	case err == nil:
 		return exitComplete
+	case errors.As(err, new(*client.UnreachableError)), hasCode(err, client.CodeNotLeader):
+		return reportError(err, exitUnreachable, f.JSON, s)
 	}
-	f.tell(err, s)
-	var unreachable *client.UnreachableError
-	if errors.As(err, &unreachable) || notLed(err) {
-		return exitUnreachable
-	}
-	return exitFailed
+	return reportError(err, exitFailed, f.JSON, s)
 }
 
-// notLed reports whether managers answer, but none leads.
-func notLed(err error) bool {
-	var refused *client.Problem
-	return errors.As(err, &refused) && refused.Code == client.CodeNotLeader
+// hasCode reports whether a manager has refused a request with this code.
+func hasCode(err error, code string) bool {
+	refused, ok := errors.AsType[*client.Problem](err)
+	return ok && refused.Code == code
 }
 
-// tell prints an error, one line for each cause if there are many.
-func (f *managerFlags) tell(err error, s streams) {
-	_, problem := serve.NewProblem(err)
-	if f.JSON {
+// reportError is like [fail], but can print JSON, and gives each cause a line if there are many.
+func reportError(err error, status int, asJSON bool, s streams) int {
+	switch _, problem := serve.NewProblem(err); {
+	case asJSON:
 		printJSON(s.out, map[string]*client.Problem{"error": problem})
-		return
-	}
-	if errors.As(err, &problem) && len(problem.Cause) > 2 {
+	case errors.As(err, &problem) && len(problem.Cause) > 2:
 		fmt.Fprintf(s.err, "shearpin: %s\n", printable.Text(strings.Join(console.Because(problem.Cause), "\n          ")))
-		return
+	case strings.Contains(err.Error(), "the store is unavailable"): // the managers of all releases use these words
+		fmt.Fprintf(s.err, "shearpin: %v\nStart the members of etcd that are down. %s\n", err, advice.MajorityLost("NAME", "NAME"))
+	default:
+		fmt.Fprintf(s.err, "shearpin: %v\n", err)
 	}
-	fmt.Fprintf(s.err, "shearpin: %v\n", err)
-	if strings.Contains(err.Error(), "the store is unavailable") { // the managers of all releases use these words
-		fmt.Fprintf(s.err, "Start the members of etcd that are down. %s\n", advice.MajorityLost("NAME", "NAME"))
-	}
+	return status
 }
 
-// call sends the manager one request, and shows the answer.
+// call sends the manager one request, shows the answer, and returns the exit status.
 func call[T any](f *managerFlags, s streams, request func(*client.Client, context.Context) (T, error), show func(*console.Console, T)) int {
-	return f.ask(s, func(ctx context.Context, api *client.Client) error {
-		answer, err := request(api, ctx)
-		if err == nil {
-			shown(f, s, answer, show)
+	_, status := query(f, s, request, show)
+	return status
+}
+
+// query is like [call], but also returns the answer.
+func query[T any](f *managerFlags, s streams, request func(*client.Client, context.Context) (T, error), show func(*console.Console, T)) (answer T, status int) {
+	status = f.ask(s, func(ctx context.Context, api *client.Client) (err error) {
+		if answer, err = request(api, ctx); err == nil {
+			printAnswer(f, s, answer, show)
 		}
 		return err
 	})
+	return answer, status
 }
 
-// shown prints an answer, as JSON or with show.
-func shown[T any](f *managerFlags, s streams, answer T, show func(*console.Console, T)) {
+// printAnswer prints an answer, as JSON or with show.
+func printAnswer[T any](f *managerFlags, s streams, answer T, show func(*console.Console, T)) {
 	if f.JSON {
 		printJSON(s.out, answer)
 		return
@@ -286,7 +285,7 @@ func shown[T any](f *managerFlags, s streams, answer T, show func(*console.Conso
 	show(console.New(s.out, isTerminal(s.out)), answer)
 }
 
-// saying shows the same text for every answer.
-func saying[T any](format string, args ...any) func(*console.Console, T) {
+// fixedText returns a show function that prints the same text for every answer.
+func fixedText[T any](format string, args ...any) func(*console.Console, T) {
 	return func(screen *console.Console, _ T) { screen.Step(fmt.Sprintf(format, args...)) }
 }

@@ -21,12 +21,12 @@ type nodesCommand struct {
 	Add    nodesAddCommand    `cmd:"" help:"Add a node; the next rebalance moves vbuckets to it."`
 	Edit   nodesEditCommand   `cmd:"" help:"Change the addresses, server group, weight or agent of a node."`
 	Remove nodesRemoveCommand `cmd:"" help:"Remove a node that holds no data any more."`
-	Retire nodesRetireCommand `cmd:"" help:"Take nodes out of the cluster: rebalance them out if they are up, or fail them over and remove them if they have been down for 10 s. It is safe to repeat."`
+	Retire nodesRetireCommand `cmd:"" help:"Remove nodes: rebalance them out if they are up, or fail them over if they have been down for 10 s. It is safe to repeat."`
 }
 
 type nodesListCommand struct{ managerFlags }
 
-func (c *nodesListCommand) run(_ []string, s streams) int {
+func (c *nodesListCommand) run(s streams) int {
 	if c.JSON {
 		return call(&c.managerFlags, s, (*client.Client).Nodes, nil)
 	}
@@ -47,15 +47,12 @@ type nodesAddCommand struct {
 }
 
 func (c *nodesAddCommand) validate() (err error) {
-	if err := c.managerFlags.validate(); err != nil {
-		return err
-	}
 	c.node, err = parseNode("node", c.Node)
 	c.node.Agent, c.node.External, c.node.SystemPort = c.Agent, c.External, c.SystemPort
-	return err
+	return cmp.Or(c.managerFlags.validate(), err)
 }
 
-func (c *nodesAddCommand) run(_ []string, s streams) int {
+func (c *nodesAddCommand) run(s streams) int {
 	return c.ask(s, func(ctx context.Context, api *client.Client) error {
 		member, err := api.AddNode(ctx, c.node)
 		if err != nil {
@@ -64,13 +61,13 @@ func (c *nodesAddCommand) run(_ []string, s streams) int {
 		for _, slip := range config.Slips(c.node, nil) {
 			warnOn(s)(slip.Why)
 		}
-		shown(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
+		printAnswer(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {
 				screen.Step(fmt.Sprintf("%s is already a member, but was failed over; %s brings it back", c.node.Name, advice.FailedOver(c.node.Name).Command))
 				return
 			}
 			screen.Step(fmt.Sprintf("added %s; %s moves vbuckets to it", c.node.Name, advice.Added().Command))
-			if problem := c.meet(ctx, api); problem != "" {
+			if problem := c.whyDown(ctx, api); problem != "" {
 				screen.Step(fmt.Sprintf("but %s is down: %s", c.node.Name, problem))
 			}
 		})
@@ -78,12 +75,12 @@ func (c *nodesAddCommand) run(_ []string, s streams) int {
 	})
 }
 
-// meetLimit is how long a command waits for the manager's first try to reach a new node.
-const meetLimit = 3 * time.Second
+// firstContactTimeout is how long a command waits for the manager's first attempt to reach a new node.
+const firstContactTimeout = 3 * time.Second
 
-// meet returns why the new node is down, if the manager finds that out soon.
-func (c *nodesAddCommand) meet(ctx context.Context, api *client.Client) string {
-	ctx, cancel := context.WithTimeout(ctx, meetLimit)
+// whyDown returns why the new node is down, or "" if it is up or the manager doesn't know in time.
+func (c *nodesAddCommand) whyDown(ctx context.Context, api *client.Client) string {
+	ctx, cancel := context.WithTimeout(ctx, firstContactTimeout)
 	defer cancel()
 	ticker := time.NewTicker(conditions.Interval)
 	defer ticker.Stop()
@@ -115,17 +112,17 @@ type nodesRemoveCommand struct {
 	Name string `arg:"" help:"The node."`
 }
 
-func (c *nodesRemoveCommand) run(_ []string, s streams) int {
+func (c *nodesRemoveCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
 		return struct{}{}, api.RemoveNode(ctx, c.Name)
-	}, saying[struct{}]("removed %s; remove it from the configuration too", c.Name))
+	}, fixedText[struct{}]("removed %s; remove it from the configuration too", c.Name))
 }
 
 // nodesEditCommand changes the settings of a node, or the addresses of several.
 type nodesEditCommand struct {
 	managerFlags
 
-	Names      []string `arg:"" name:"name" help:"The node's name. To change several addresses, give NAME=HOST:PORT for each node and no flags; after a comma, add the address of its agent. The addresses change together, so nodes can swap them."`
+	Names      []string `arg:"" name:"name" help:"${edited_nodes}"`
 	Addr       string   `placeholder:"HOST:PORT" help:"The node's new address. The node must be up there, with the same data, and stopped at the old one."`
 	Group      *string  `help:"The node's server group; empty for none. Takes effect with the next rebalance."`
 	Weight     *int     `help:"The node's share of the vbuckets, relative to other nodes. Takes effect with the next rebalance."`
@@ -167,7 +164,7 @@ func (c *nodesEditCommand) validate() error {
 	return c.managerFlags.validate()
 }
 
-func (c *nodesEditCommand) run(_ []string, s streams) int {
+func (c *nodesEditCommand) run(s streams) int {
 	changed := func(screen *console.Console, member rebalance.Member) {
 		screen.Step(fmt.Sprintf("changed %s: address %s, group %q, weight %d", member.Name, member.Addr, member.Group, max(member.Weight, 1)))
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
@@ -23,16 +23,13 @@ type nodesRetireCommand struct {
 }
 
 func (c *nodesRetireCommand) validate() error {
-	if c.Timeout <= 0 {
-		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: "must be more than 0"}
-	}
-	return c.managerFlags.validate()
+	return cmp.Or(checkPositive("--timeout", c.Timeout), c.managerFlags.validate())
 }
 
-// downFor is how long a node must have been down to be failed over, so that a node that is only restarting is rebalanced out instead.
-const downFor = 10 * time.Second
+// minDowntime is how long a node must have been down to be failed over, so that a node that is only restarting is rebalanced out instead.
+const minDowntime = 10 * time.Second
 
-// retirement is the next thing to do. At most one field is set, and none when the nodes are gone.
+// retirement is the next step in retiring nodes. At most one field is set, and none when the nodes are gone.
 type retirement struct {
 	waitFor, failOver, remove, empty []string
 }
@@ -47,7 +44,7 @@ func nextRetirement(status rebalance.Status, names []string, now time.Time) reti
 			failedOver = append(failedOver, m.Name)
 		case i >= 0 && status.Nodes[i].State == rebalance.NodeUp:
 			up = append(up, m.Name)
-		case i >= 0 && status.Nodes[i].State == rebalance.NodeDown && now.Sub(status.Nodes[i].Since) >= downFor:
+		case i >= 0 && status.Nodes[i].State == rebalance.NodeDown && now.Sub(status.Nodes[i].Since) >= minDowntime:
 			down = append(down, m.Name)
 		default:
 			unclear = append(unclear, m.Name+" doesn't answer, but may be restarting")
@@ -90,14 +87,13 @@ func (c *nodesRetireCommand) warnOfUnknownNames(members []rebalance.Member, s st
 func (c *nodesRetireCommand) check(s streams) int {
 	api, err := c.client()
 	if err != nil {
-		c.tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout+time.Second) // so that the wait ends first, and reports the last refusal
 	defer cancel()
 	wait := waitCommand{managerFlags: c.managerFlags, Timeout: c.Timeout, Verbose: !c.JSON, also: func(status client.Status) []string {
-		next := nextRetirement(status.Status, c.Names, time.Now().Add(downFor)) // only the real failover has to wait for a restart
+		next := nextRetirement(status.Status, c.Names, time.Now().Add(minDowntime)) // only the real failover has to wait for a restart
 		var err error
 		if next.failOver != nil {
 			_, err = api.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: next.failOver})
@@ -111,7 +107,7 @@ func (c *nodesRetireCommand) check(s streams) int {
 	}}
 	_, exit := wait.await(s)
 	if exit == exitComplete {
-		shown(&c.managerFlags, s, map[string][]string{"can_retire": c.Names}, saying[map[string][]string]("%s can be taken out", advice.And(c.Names)))
+		printAnswer(&c.managerFlags, s, map[string][]string{"can_retire": c.Names}, fixedText[map[string][]string]("%s can be taken out", advice.And(c.Names)))
 	}
 	return exit
 }
@@ -120,7 +116,7 @@ func hasLostVBuckets(status client.Status) bool {
 	return slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Lost > 0 })
 }
 
-func (c *nodesRetireCommand) run(_ []string, s streams) int {
+func (c *nodesRetireCommand) run(s streams) int {
 	if c.Check {
 		return c.check(s)
 	}
@@ -138,7 +134,7 @@ func (c *nodesRetireCommand) run(_ []string, s streams) int {
 		switch {
 		case exit != exitComplete:
 		case next.failOver != nil:
-			exit = (&failoverCommand{managerFlags: c.managerFlags, Nodes: next.failOver}).run(nil, s)
+			exit = (&failoverCommand{managerFlags: c.managerFlags, Nodes: next.failOver}).run(s)
 		case next.empty != nil && slices.Equal(next.empty, failedOn):
 			exit = exitFailed
 		case next.empty != nil:
@@ -149,7 +145,7 @@ func (c *nodesRetireCommand) run(_ []string, s streams) int {
 				failedOn, exit = next.empty, exitComplete
 			}
 		case next.remove == nil:
-			shown(&c.managerFlags, s, map[string][]string{"retired": c.Names}, saying[map[string][]string]("retired %s", advice.And(c.Names)))
+			printAnswer(&c.managerFlags, s, map[string][]string{"retired": c.Names}, fixedText[map[string][]string]("retired %s", advice.And(c.Names)))
 			return exitComplete
 		case hasLostVBuckets(status):
 			exit = c.status(errLostVBuckets, s)

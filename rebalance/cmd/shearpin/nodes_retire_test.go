@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-func TestWhatRetiringDoesNext(t *testing.T) {
+func TestTheNextStepOfARetirementFollowsFromTheStatus(t *testing.T) {
 	now := time.Now()
 	a, both := []string{"a"}, []string{"a", "b"}
 	for states, want := range map[string]retirement{ // a and b are retired, c stays
@@ -36,7 +36,7 @@ func TestWhatRetiringDoesNext(t *testing.T) {
 				continue
 			}
 			member := rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active}
-			node := rebalance.NodeStatus{Node: name, State: rebalance.NodeDown, Since: now.Add(-downFor)}
+			node := rebalance.NodeStatus{Node: name, State: rebalance.NodeDown, Since: now.Add(-minDowntime)}
 			switch state {
 			case "up":
 				node.State = rebalance.NodeUp

@@ -9,16 +9,16 @@ import (
 
 type pauseCommand struct{ managerFlags }
 
-func (c *pauseCommand) run(_ []string, s streams) int {
+func (c *pauseCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Started, error) {
 		return api.Pause(ctx, client.Current)
-	}, saying[client.Started]("paused: moves in progress finish, no new ones start; %s continues", advice.Paused().Command))
+	}, fixedText[client.Started]("paused: moves in progress finish, no new ones start; %s continues", advice.Paused().Command))
 }
 
 type resumeCommand struct{ managerFlags }
 
-func (c *resumeCommand) run(_ []string, s streams) int {
+func (c *resumeCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Started, error) {
 		return api.Resume(ctx, client.Current)
-	}, saying[client.Started]("resumed"))
+	}, fixedText[client.Started]("resumed"))
 }

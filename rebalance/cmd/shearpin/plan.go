@@ -3,8 +3,8 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
@@ -12,31 +12,21 @@ import (
 // planCommand shows what a rebalance would do.
 type planCommand struct {
 	managerFlags
-	choice
+	selection
 
 	Out string `placeholder:"FILE" help:"Also write the plan to FILE, for shearpin rebalance --plan."`
 }
 
 func (c *planCommand) validate() error {
-	return cmp.Or(c.managerFlags.validate(), c.choice.validate(), checkPath("--out", c.Out))
+	return cmp.Or(c.managerFlags.validate(), c.selection.validate(), checkPath("--out", c.Out))
 }
 
-func (c *planCommand) run(_ []string, s streams) int {
-	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+func (c *planCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Plan, error) {
 		plan, err := api.Plan(ctx, c.request())
-		if err != nil {
-			return err
+		if err == nil && c.Out != "" {
+			err = writeJSON("--out", c.Out, plan)
 		}
-		if c.Out != "" {
-			text, err := json.Marshal(plan)
-			if err != nil {
-				return err
-			}
-			if err := writeWhole("--out", c.Out, append(text, '\n'), 0o644); err != nil {
-				return err
-			}
-		}
-		shown(&c.managerFlags, s, plan, (*console.Console).Plan)
-		return nil
-	})
+		return plan, err
+	}, (*console.Console).Plan)
 }

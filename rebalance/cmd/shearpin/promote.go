@@ -19,23 +19,23 @@ type promoteCommand struct {
 	Node   string `arg:"" help:"The node whose copy becomes active. Clients lose writes that only other copies have. Those copies are kept until you let a rebalance delete them."`
 }
 
-func (c *promoteCommand) run(_ []string, s streams) int {
+func (c *promoteCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.Promotion, error) {
 		return api.Promote(ctx, c.Bucket, client.Promotion{VB: c.VB, Node: c.Node})
-	}, saying[client.Promotion]("vb %d of %s is active on %s; %s builds its replicas", c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
+	}, fixedText[client.Promotion]("vb %d of %s is active on %s; %s builds its replicas", c.VB, c.Bucket, c.Node, advice.TooFewReplicas().Command))
 }
 
-// promoteKeptCommand makes kept copies active.
+// promoteKeptCommand makes diverged copies active.
 type promoteKeptCommand struct {
 	managerFlags
 	confirmation
 
 	Bucket   string   `arg:"" help:"The bucket."`
 	Node     string   `arg:"" help:"The node whose diverged copies become active. The actives that they replace are not deleted: they become diverged copies in turn."`
-	VBuckets []uint16 `name:"vbuckets" help:"Promote only the copies of these vbuckets. Default: every copy that has had more changes than the current active since the two diverged."`
+	VBuckets []uint16 `name:"vbuckets" help:"Promote only these vbuckets. Default: every copy that has had more changes than the active since the two diverged."`
 }
 
-func (c *promoteKeptCommand) run(_ []string, s streams) int {
+func (c *promoteKeptCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (copies rebalance.Divergence, err error) {
 		err = c.confirmation.ask(ctx, c.Bucket, c.JSON, s, func(confirmed bool) (err error) {
 			copies, err = api.PromoteKept(ctx, c.Bucket, rebalance.KeptPromotion{Node: c.Node, VBuckets: c.VBuckets, Confirm: confirmed})

@@ -11,34 +11,33 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// choice selects nodes and buckets for a rebalance or a plan.
-type choice struct {
+// selection has the nodes and buckets for a rebalance or a plan.
+type selection struct {
 	Keep   []string `placeholder:"NODE" help:"Nodes that should hold data afterwards, comma-separated. Default: all nodes that the manager knows."`
-	Remove []string `placeholder:"NODE" help:"Nodes to rebalance out, comma-separated. They then leave the cluster, unless they still hold buckets that were not listed in --bucket."`
+	Remove []string `placeholder:"NODE" help:"Nodes to rebalance out, comma-separated. They leave the cluster, unless they hold buckets that --bucket doesn't list."`
 	Bucket []string `placeholder:"BUCKET" help:"Buckets to rebalance, comma-separated, in this order. Default: all."`
 }
 
-func (c *choice) validate() error {
+func (c *selection) validate() error {
 	if len(c.Keep) > 0 && len(c.Remove) > 0 {
-		return &demo.FlagError{Flag: "--remove", Value: strings.Join(c.Remove, ","), Why: "cannot be combined with --keep"}
+		return badFlag("--remove", strings.Join(c.Remove, ","), "cannot be combined with --keep")
 	}
 	return nil
 }
 
-func (c *choice) request() client.RebalanceRequest {
+func (c *selection) request() client.RebalanceRequest {
 	return client.RebalanceRequest{Keep: c.Keep, Remove: c.Remove, Buckets: c.Bucket}
 }
 
 type rebalanceCommand struct {
 	managerFlags
-	choice
+	selection
 
 	Add        []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"Add this node to the cluster first; may be repeated."`
-	Plan       string   `placeholder:"FILE" help:"Execute the plan in FILE, written by shearpin plan --out, exactly as it is; refused if the cluster has changed since. If you edit a plan, its moves must still lead to its target map."`
+	Plan       string   `placeholder:"FILE" help:"Execute exactly this file from plan --out, unless the cluster has changed. Edited moves must still lead to its target map."`
 	Force      bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
 	Detach     bool     `help:"Print the ID of the rebalance and return at once."`
 	Standalone bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`
@@ -48,7 +47,7 @@ type rebalanceCommand struct {
 }
 
 func (c *rebalanceCommand) validate() error {
-	if err := cmp.Or(c.managerFlags.validate(), c.choice.validate(), checkPath("--plan", c.Plan)); err != nil {
+	if err := cmp.Or(c.managerFlags.validate(), c.selection.validate(), checkPath("--plan", c.Plan)); err != nil {
 		return err
 	}
 	for _, text := range c.Add {
@@ -59,20 +58,20 @@ func (c *rebalanceCommand) validate() error {
 		c.add = append(c.add, node)
 	}
 	if c.Standalone && (c.Detach || c.Control != "" && c.Config == "") {
-		return &demo.FlagError{Flag: "--standalone", Value: "true", Why: "needs --config, and cannot be combined with --control or --detach"}
+		return badFlag("--standalone", "true", "needs --config, and cannot be combined with --control or --detach")
 	}
 	if c.Plan == "" {
 		return nil
 	}
 	if len(c.Keep)+len(c.Remove)+len(c.Bucket)+len(c.Add) > 0 {
-		return &demo.FlagError{Flag: "--plan", Value: c.Plan, Why: "cannot be combined with --keep, --remove, --bucket or --add: the plan has its nodes and buckets"}
+		return badFlag("--plan", c.Plan, "cannot be combined with --keep, --remove, --bucket or --add: the plan has its nodes and buckets")
 	}
 	text, err := textfile.Read(c.Plan, maxPlan)
 	if err == nil {
 		err = textfile.ParseJSON(text, &c.plan)
 	}
 	if err != nil {
-		return &demo.FlagError{Flag: "--plan", Value: c.Plan, Why: err.Error()}
+		return badFlag("--plan", c.Plan, err.Error())
 	}
 	return nil
 }
@@ -86,20 +85,20 @@ func parseNode(flag, text string) (rebalance.Node, error) {
 	addr, group, _ := strings.Cut(rest, ",")
 	host, _, err := net.SplitHostPort(addr)
 	if !found || name == "" || err != nil || host == "" {
-		return rebalance.Node{}, &demo.FlagError{Flag: flag, Value: text, Why: "must be NAME=HOST:PORT or NAME=HOST:PORT,GROUP"}
+		return rebalance.Node{}, badFlag(flag, text, "must be NAME=HOST:PORT or NAME=HOST:PORT,GROUP")
 	}
 	return rebalance.Node{Name: name, Addr: addr, Group: group}, nil
 }
 
 func (c *rebalanceCommand) request() client.RebalanceRequest {
-	request := c.choice.request()
+	request := c.selection.request()
 	request.Add, request.Plan, request.Force = c.add, c.plan, c.Force
 	return request
 }
 
-func (c *rebalanceCommand) run(_ []string, s streams) int {
+func (c *rebalanceCommand) run(s streams) int {
 	if c.Standalone {
-		return c.alone(s)
+		return c.standalone(s)
 	}
 	start := func(api *client.Client, ctx context.Context) (client.Started, error) {
 		return api.Rebalance(ctx, c.request())
@@ -121,8 +120,7 @@ func (c *rebalanceCommand) run(_ []string, s streams) int {
 func (f *managerFlags) follow(start func(*client.Client, context.Context) (client.Started, error), s streams) int {
 	api, err := f.client()
 	if err != nil {
-		f.tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, f.JSON, s)
 	}
 	defer api.Close()
 	started, err := start(api, context.Background())
@@ -151,10 +149,10 @@ func (f *managerFlags) follow(start func(*client.Client, context.Context) (clien
 
 // advise says what to do about nodes that are down: a rebalance cannot empty them.
 func (f *managerFlags) advise(api *client.Client, s streams) {
-	ctx, cancel := context.WithTimeout(context.Background(), overtime)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
-	if is, err := api.Status(ctx); err == nil { // on error, print only the report
-		console.New(s.out, false).Down(is.Status)
+	if status, err := api.Status(ctx); err == nil { // on error, print only the report
+		console.New(s.out, false).Down(status.Status)
 	}
 }
 
@@ -168,11 +166,11 @@ type rebalanceHandle struct {
 
 // show prints progress until the rebalance ends. The first signal stops it, the second quits.
 func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
-	people := s.out
+	human := s.out
 	if f.JSON {
-		people = s.err
+		human = s.err
 	}
-	screen := console.New(people, isTerminal(people))
+	screen := console.New(human, isTerminal(human))
 	report, err := handle.watch(screen, s)
 	if err != nil {
 		return f.status(err, s)
@@ -191,25 +189,23 @@ func (f *managerFlags) show(handle rebalanceHandle, s streams) int {
 	return exitFailed
 }
 
-// stopLimit is how long stopping may take. The manager's own limit is shorter, so that its answer, which says why,
+// stopTimeout is how long stopping may take. The manager's own timeout is shorter, so that its answer, which says why,
 // arrives first.
-const stopLimit = 2 * client.Longest
-
-// heard is one item of a stream of updates.
-type heard struct {
-	update client.Update
-	err    error
-}
+const stopTimeout = 2 * client.Longest
 
 // watch shows progress and returns the report.
 func (h rebalanceHandle) watch(screen *console.Console, s streams) (*rebalance.Report, error) {
 	ctx, quit := context.WithCancel(context.Background())
 	defer quit()
-	news, stopped := make(chan heard), make(chan error, 1)
+	type received struct {
+		update client.Update
+		err    error
+	}
+	updates, stopped := make(chan received), make(chan error, 1)
 	go func() {
 		for update, err := range h.follow(ctx) {
 			select {
-			case news <- heard{update, err}:
+			case updates <- received{update, err}:
 			case <-ctx.Done():
 				return
 			}
@@ -219,7 +215,7 @@ func (h rebalanceHandle) watch(screen *console.Console, s streams) (*rebalance.R
 	defer moves.End()
 	for stopping := false; ; {
 		select {
-		case n := <-news:
+		case n := <-updates:
 			switch {
 			case n.err != nil:
 				return nil, n.err
@@ -240,7 +236,7 @@ func (h rebalanceHandle) watch(screen *console.Console, s streams) (*rebalance.R
 			stopping = true
 			screen.Step("stopping; interrupt again to quit at once")
 			go func() {
-				ctx, cancel := context.WithTimeout(ctx, stopLimit)
+				ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 				defer cancel()
 				stopped <- h.stop(ctx)
 			}()

@@ -18,12 +18,12 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// unmanagedLimit is the timeout for asking a running manager which cluster it manages.
-const unmanagedLimit = 5 * time.Second
+// probeTimeout is the timeout for asking a running manager which cluster it manages.
+const probeTimeout = 5 * time.Second
 
-// unmanaged returns an error if the configuration's manager is running, because working without it or creating another store would result in two managers.
+// checkNoManager fails if the configuration's manager is running, because working without it or creating another store would result in two managers.
 // Being able to open the store proves nothing, because the file may have been moved. That can't happen with etcd, where the manager may also be a standby.
-func unmanaged(file *config.Config) error {
+func checkNoManager(file *config.Config) error {
 	if file.Etcd != nil {
 		return nil
 	}
@@ -31,7 +31,7 @@ func unmanaged(file *config.Config) error {
 	if file.Control.Socket != "" {
 		network, addr = "unix", file.Resolve(file.Control.Socket)
 	}
-	conn, err := (&net.Dialer{Timeout: unmanagedLimit}).DialContext(context.Background(), network, addr)
+	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(context.Background(), network, addr)
 	if errors.Is(err, fs.ErrPermission) {
 		return &client.UnreachableError{Where: addr, Err: err}
 	}
@@ -42,7 +42,7 @@ func unmanaged(file *config.Config) error {
 	whose := "a manager"
 	if api, err := connectConfigured(file); err == nil {
 		defer api.Close()
-		ctx, cancel := context.WithTimeout(context.Background(), unmanagedLimit)
+		ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
 		defer cancel()
 		if status, err := api.Status(ctx); err == nil {
 			whose = fmt.Sprintf("the manager of the cluster %q", status.Cluster.Name)
@@ -51,14 +51,13 @@ func unmanaged(file *config.Config) error {
 	return fmt.Errorf("%s is running and answers at %s: stop it first", whose, addr)
 }
 
-// alone rebalances without a running manager.
-func (c *rebalanceCommand) alone(s streams) int {
+// standalone rebalances without a running manager.
+func (c *rebalanceCommand) standalone(s streams) int {
 	file, err := config.Load(c.path())
 	if err != nil {
-		c.tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, c.JSON, s)
 	}
-	if err := unmanaged(file); err != nil {
+	if err := checkNoManager(file); err != nil {
 		return c.status(err, s)
 	}
 	level := max(file.Log.Level.Slog(), slog.LevelWarn) // progress is shown on the screen, not logged
@@ -67,7 +66,7 @@ func (c *rebalanceCommand) alone(s streams) int {
 		return c.status(err, s)
 	}
 	status, replicated := c.rebalanceOn(cluster, file, s), cluster.ResumesRebalances()
-	ctx, cancel := context.WithTimeout(context.Background(), overtime)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	if err := closeAll(ctx); err != nil && status == exitComplete {
 		status = c.status(err, s)
@@ -79,7 +78,7 @@ func (c *rebalanceCommand) alone(s streams) int {
 }
 
 func (c *rebalanceCommand) rebalanceOn(cluster *rebalance.Cluster, file *config.Config, s streams) int {
-	ctx, cancel := context.WithTimeout(context.Background(), overtime)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	ctx = rebalance.WithOrigin(ctx, rebalance.Origin{Who: fmt.Sprintf("uid %d", os.Getuid()), Reason: c.Reason})
 	if err := serve.Exists(ctx, cluster, file, c.request()); err != nil {

@@ -107,7 +107,7 @@ func TestTheSecondSignalQuits(t *testing.T) {
 	assert.Equal(t, "shearpin: interrupted twice: exiting without waiting for the rebalance to stop\n", errs.String())
 }
 
-func TestAStopThatFailsIsSaid(t *testing.T) {
+func TestAFailedStopIsReported(t *testing.T) {
 	var out, errs bytes.Buffer
 	handle, _ := told(true, &client.UnreachableError{Where: "there", Err: errCut})
 	signals := make(chan os.Signal, 2)

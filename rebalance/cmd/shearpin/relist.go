@@ -16,13 +16,10 @@ type relistCommand struct {
 
 func (c *relistCommand) validate() error { return nil }
 
-func (c *relistCommand) run(_ []string, s streams) int {
+func (c *relistCommand) run(s streams) int {
 	fresh, err := os.ReadFile(c.From)
 	if err == nil {
 		err = layout.Relist(c.To, fresh, c.Nodes, c.Managers)
 	}
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(err, s)
 }

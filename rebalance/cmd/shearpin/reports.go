@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
@@ -17,11 +16,11 @@ type reportsCommand struct {
 	ID string `arg:"" optional:"" help:"Show the full report of this rebalance. Default: one line for each stored report."`
 }
 
-func (c *reportsCommand) run(_ []string, s streams) int {
+func (c *reportsCommand) run(s streams) int {
 	if c.ID == "" {
 		var incidents []cluster.Incident
 		return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ []rebalance.Report, err error) {
-			if incidents, err = api.Incidents(ctx); err != nil && !unknownRoute(err) {
+			if incidents, err = api.Incidents(ctx); err != nil && !hasCode(err, client.CodeNotFound) { // an older manager has no incidents
 				return nil, err
 			}
 			return api.Reports(ctx)
@@ -33,10 +32,4 @@ func (c *reportsCommand) run(_ []string, s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Report, error) {
 		return api.Report(ctx, c.ID)
 	}, func(screen *console.Console, report *rebalance.Report) { screen.WholeReport(*report) })
-}
-
-// unknownRoute reports whether a request failed because the manager is too old to know it.
-func unknownRoute(err error) bool {
-	var refused *client.Problem
-	return errors.As(err, &refused) && refused.Code == client.CodeNotFound
 }

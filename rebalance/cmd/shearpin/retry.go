@@ -17,7 +17,7 @@ type retryCommand struct {
 
 type retryShowCommand struct{ managerFlags }
 
-func (c *retryShowCommand) run(_ []string, s streams) int {
+func (c *retryShowCommand) run(s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).PendingRetry, func(screen *console.Console, p *rebalance.PendingRetry) {
 		switch p.State {
 		case rebalance.RetryPending:
@@ -32,8 +32,8 @@ func (c *retryShowCommand) run(_ []string, s streams) int {
 
 type retryCancelCommand struct{ managerFlags }
 
-func (c *retryCancelCommand) run(_ []string, s streams) int {
+func (c *retryCancelCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (struct{}, error) {
 		return struct{}{}, api.CancelRetry(ctx)
-	}, saying[struct{}]("no retry is pending"))
+	}, fixedText[struct{}]("no retry is pending"))
 }

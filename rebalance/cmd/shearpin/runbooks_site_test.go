@@ -62,7 +62,10 @@ func newSite(t *testing.T, engine string) *site {
 	s := &site{t: t, dir: t.TempDir()}
 	for i := range 6 {
 		name := fmt.Sprint("n", i)
-		m := &machine{name: name, host: fmt.Sprint("10.0.0.", i+1), addr: freeAddress(t), agentAddr: freeAddress(t), group: "rack-" + string(rune('a'+i/2)), dir: filepath.Join(s.dir, name), engine: engine}
+		m := &machine{
+			name: name, host: fmt.Sprint("10.0.0.", i+1), addr: freeAddress(t), agentAddr: freeAddress(t),
+			group: "rack-" + string(rune('a'+i/2)), dir: filepath.Join(s.dir, name), engine: engine,
+		}
 		require.NoError(t, os.Mkdir(m.dir, 0o700))
 		s.machines = append(s.machines, m)
 	}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -34,28 +33,29 @@ type serving struct {
 	Addr   string `json:"addr,omitempty"`
 }
 
-// run manages until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
-func (c *serveCommand) run(_ []string, s streams) int {
+// run runs the manager until the first signal. A second one, or a shutdown that takes too long, ends the process regardless.
+func (c *serveCommand) run(s streams) int {
 	if c.Check {
 		_, warnings, err := config.Check(c.Config)
-		return checked(c.Config, warnings, err, s)
+		return reportCheck(c.Config, warnings, err, s)
 	}
 	file, err := config.Load(c.Config)
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	return work(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.serve(file, log, level, s) })
+	return runService(file, file.Log, s, func(log *slog.Logger, level *slog.LevelVar) error { return c.serve(file, log, level, s) })
 }
 
-// work checks the files that a loaded configuration refers to, and then runs a manager or an agent.
-func work(file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error) int {
+// runService checks the files that a loaded configuration refers to, and then runs a manager or an agent.
+func runService(file interface{ CheckFiles() (config.Errors, error) }, logging config.Log, s streams, run func(*slog.Logger, *slog.LevelVar) error) int {
 	warnings, err := file.CheckFiles()
 	if err == nil {
 		level := new(slog.LevelVar)
 		level.Set(logging.Level.Slog())
 		log := logOf(logging, level, s.err)
 		for _, w := range warnings {
-			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" { // a new store is normal, and the other warnings are logged elsewhere
+			// A new store is normal, and the other two warnings are logged elsewhere.
+			if w.Field != "store" && w.Field != "listen" && w.Field != "credentials.password" {
 				log.Warn("configuration_doubtful", "part", "serve", "file", w.File, "line", w.Line, "field", w.Field, "text", w.Why)
 			}
 		}
@@ -64,14 +64,11 @@ func work(file interface{ CheckFiles() (config.Errors, error) }, logging config.
 		}
 		err = run(log, level)
 	}
-	if err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(err, s)
 }
 
-// checked shows what is wrong with a configuration.
-func checked(path string, warnings config.Errors, err error, s streams) int {
+// reportCheck prints the result of --check, and returns the exit status.
+func reportCheck(path string, warnings config.Errors, err error, s streams) int {
 	for _, warning := range warnings {
 		fmt.Fprintf(s.err, "warning: %v\n", warning)
 	}
@@ -119,7 +116,7 @@ func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.
 		case err = <-manager.Failed():
 		}
 	}
-	limit := manager.TimeToClose(overtime + file.Limits.Stop.Of()) // a running rebalance is stopped first
+	limit := manager.TimeToClose(shutdownTimeout + file.Limits.Stop.Of()) // a running rebalance is stopped first
 	return errors.Join(err, closeWithin(limit, "manager", manager.Close, s))
 }
 
@@ -145,9 +142,5 @@ func announce(up any, file string, s streams) error {
 	if file == "" {
 		return nil
 	}
-	line, err := json.Marshal(up)
-	if err != nil {
-		return err
-	}
-	return writeWhole("--ready", file, append(line, '\n'), 0o644)
+	return writeJSON("--ready", file, up)
 }

@@ -27,7 +27,7 @@ func newProcesses(t *testing.T, options processes.Options) *processes.Site {
 }
 
 // A manager that is killed leaves a store on which the next one goes on.
-func TestAManagerAndItsSuccessorAreProcesses(t *testing.T) {
+func TestASecondManagerProcessSucceedsTheFirst(t *testing.T) {
 	long.Only(t)
 	site := newProcesses(t, processes.Options{})
 	_, err := site.StartNode(t.Context(), "n0")

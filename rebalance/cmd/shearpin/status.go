@@ -16,35 +16,34 @@ type statusCommand struct {
 	Watch bool `help:"Show the status again whenever it changes, until interrupted."`
 }
 
-func (c *statusCommand) run(_ []string, s streams) int {
+func (c *statusCommand) run(s streams) int {
 	if c.Watch {
 		return c.watch(s)
 	}
-	return call(&c.managerFlags, s, (*client.Client).Status, (*console.Console).ManagerStatus)
+	return call(&c.managerFlags, s, (*client.Client).Status, (*console.Console).Status)
 }
 
-// statusEvery is how often --watch polls the status.
-const statusEvery = time.Second
+// statusInterval is how often --watch polls the status.
+const statusInterval = time.Second
 
 // watch prints the status whenever it changes. Being interrupted is not a failure.
 func (c *statusCommand) watch(s streams) int {
 	api, err := c.client()
 	if err != nil {
-		c.tell(err, s)
-		return exitUsage
+		return reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
-	ticker := time.NewTicker(statusEvery)
+	ticker := time.NewTicker(statusInterval)
 	defer ticker.Stop()
-	said := ""
+	previous := ""
 	for {
 		status, raw, err := c.read(api)
 		if err != nil {
 			return c.status(err, s)
 		}
-		if raw != said {
-			said = raw
-			shown(&c.managerFlags, s, status, (*console.Console).ManagerStatus)
+		if raw != previous {
+			previous = raw
+			printAnswer(&c.managerFlags, s, status, (*console.Console).Status)
 		}
 		select {
 		case <-ticker.C:
@@ -56,7 +55,7 @@ func (c *statusCommand) watch(s streams) int {
 
 // read fetches the status once; raw is its JSON, for comparing.
 func (c *statusCommand) read(api *client.Client) (status client.Status, raw string, err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), overtime)
+	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	if status, err = api.Status(ctx); err != nil {
 		return status, "", err

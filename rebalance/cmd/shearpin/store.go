@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,25 +37,17 @@ type (
 	}
 )
 
-func (c *storeBackupCommand) run(_ []string, s streams) int {
-	return c.ask(s, func(ctx context.Context, api *client.Client) error {
+func (c *storeBackupCommand) run(s streams) int {
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (map[string]any, error) {
 		if err := replaceable(c.File); err != nil {
-			return err
+			return nil, err
 		}
 		var text bytes.Buffer
 		if err := api.Backup(ctx, &text); err != nil {
-			return err
+			return nil, err
 		}
-		if err := writeWhole("backup", c.File, text.Bytes(), 0o600); err != nil {
-			return err
-		}
-		if c.JSON {
-			printJSON(s.out, map[string]any{"file": c.File, "bytes": text.Len()})
-		} else {
-			console.New(s.out, false).Step(fmt.Sprintf("wrote %s", c.File))
-		}
-		return nil
-	})
+		return map[string]any{"file": c.File, "bytes": text.Len()}, writeWhole("backup", c.File, text.Bytes(), 0o600)
+	}, fixedText[map[string]any]("wrote %s", c.File))
 }
 
 // replaceable returns an error if path exists and is not an older backup. Above all, this protects the store itself, which the manager has open.
@@ -82,17 +75,24 @@ func replaceable(path string) error {
 
 func (c *storeRestoreCommand) validate() error { return checkPath("--config", c.Config) }
 
-func (c *storeRestoreCommand) run(_ []string, s streams) int {
+func (c *storeRestoreCommand) run(s streams) int {
 	file, err := config.Load(c.Config)
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
+	if err := checkNoManager(file); err != nil {
+		return fail(err, exitFailed, s)
+	}
+	backup, err := os.Open(c.File)
+	if err != nil {
+		return fail(err, exitFailed, s)
+	}
+	defer func() { _ = backup.Close() }() // it was only read
 	made := file.Resolve(file.Store)
 	if file.Etcd != nil {
-		made = "the store in etcd"
-		err = restoreEtcd(c.File, file, logOf(file.Log, slog.LevelError, s.err))
-	} else if err = unmanaged(file); err == nil {
-		err = restore(c.File, made)
+		made, err = "the store in etcd", restoreEtcd(backup, file, logOf(file.Log, slog.LevelError, s.err))
+	} else {
+		err = restore(backup, made)
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)
@@ -102,12 +102,7 @@ func (c *storeRestoreCommand) run(_ []string, s streams) int {
 }
 
 // restoreEtcd is [restore] for a store in etcd.
-func restoreEtcd(backup string, file *config.Config, log *slog.Logger) error {
-	text, err := os.Open(backup)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = text.Close() }() // it was only read
+func restoreEtcd(backup *os.File, file *config.Config, log *slog.Logger) error {
 	ctx, cancel := context.WithTimeout(context.Background(), client.Longest)
 	defer cancel()
 	made, err := serve.OpenStore(ctx, file, log)
@@ -116,27 +111,19 @@ func restoreEtcd(backup string, file *config.Config, log *slog.Logger) error {
 	}
 	err = store.RemoveUnfinished(ctx, made)
 	if err == nil {
-		err = store.Restore(ctx, text, made)
+		err = store.Restore(ctx, backup, made)
 	}
-	if closed := made.Close(); err == nil {
-		err = closed
-	}
-	switch {
+	switch err = cmp.Or(err, made.Close()); {
 	case errors.Is(err, store.ErrNotEmpty):
 		return fmt.Errorf("etcd already has a store under %s; delete its keys first, or use another prefix", file.Etcd.Prefix)
 	case err != nil:
-		return fmt.Errorf("%s: %w", backup, err)
+		return fmt.Errorf("%s: %w", backup.Name(), err)
 	}
 	return nil
 }
 
 // restore creates a store at path and refuses to overwrite one. What an interrupted restore left behind is removed.
-func restore(backup, path string) error {
-	text, err := os.Open(backup)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = text.Close() }() // it was only read
+func restore(backup *os.File, path string) error {
 	if _, err := os.Stat(path); err == nil {
 		return fmt.Errorf("%s exists; move it away first", path)
 	}
@@ -149,12 +136,8 @@ func restore(backup, path string) error {
 	if err != nil {
 		return err
 	}
-	err = store.Restore(context.Background(), text, made)
-	if closed := made.Close(); err == nil {
-		err = closed
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", backup, err)
+	if err := cmp.Or(store.Restore(context.Background(), backup, made), made.Close()); err != nil {
+		return fmt.Errorf("%s: %w", backup.Name(), err)
 	}
 	return atomicfile.Rename(scratch, path)
 }

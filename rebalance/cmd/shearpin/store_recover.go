@@ -37,15 +37,12 @@ const (
 
 func (c *storeRecoverCommand) validate() error { return checkPath("--backup", c.Backup) }
 
-func (c *storeRecoverCommand) run(_ []string, s streams) int {
+func (c *storeRecoverCommand) run(s streams) int {
 	ctx, done := interruptible(s)
 	defer done()
 	ctx, cancel := context.WithTimeout(ctx, recoverTimeout)
 	defer cancel()
-	if err := c.recover(ctx, s); err != nil {
-		return fail(err, exitFailed, s)
-	}
-	return exitComplete
+	return finish(c.recover(ctx, s), s)
 }
 
 func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {

@@ -8,6 +8,6 @@ import (
 // treeCommand shows the supervision tree.
 type treeCommand struct{ managerFlags }
 
-func (c *treeCommand) run(_ []string, s streams) int {
+func (c *treeCommand) run(s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).Tree, (*console.Console).Tree)
 }

@@ -48,7 +48,7 @@ type userFlags struct {
 }
 
 type roleFlags struct {
-	Role []cluster.Role `required:"" placeholder:"ROLE:BUCKET" help:"data_reader, data_writer, data_dcp_reader, bucket_full_access or scope_admin, for a bucket or for *; may be repeated."`
+	Role []cluster.Role `required:"" placeholder:"ROLE:BUCKET" help:"data_reader, data_writer, data_dcp_reader, bucket_full_access or scope_admin. BUCKET may be *. Repeatable."`
 }
 
 type passwordFlags struct {
@@ -71,18 +71,16 @@ func (f *userFlags) validate() error {
 
 // change sends a change. It fails if a node does not have it yet, because a script may be about to rely on it.
 func (f *userFlags) change(s streams, generated string, send func(context.Context, *client.Client) (cluster.Users, error)) int {
-	behind := 0
-	status := call(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (changedUsers, error) {
+	changed, status := query(&f.managerFlags, s, func(api *client.Client, ctx context.Context) (changedUsers, error) {
 		users, err := send(ctx, api)
-		behind = len(users.Behind)
 		return changedUsers{users, generated}, err
-	}, func(screen *console.Console, is changedUsers) {
-		screen.Users(is.Users)
+	}, func(screen *console.Console, answer changedUsers) {
+		screen.Users(answer.Users)
 		if generated != "" {
 			fmt.Fprintf(s.out, "\nThe password of %s, which cannot be shown again: %s\n", f.Name, generated)
 		}
 	})
-	if behind > 0 {
+	if len(changed.Behind) > 0 {
 		return fail(errors.New("the change is stored, but not every node has it yet; the manager keeps trying"), exitFailed, s)
 	}
 	return status
@@ -95,25 +93,24 @@ func (f *userFlags) withPassword(p passwordFlags, s streams, send func(context.C
 	if p.From != "" {
 		var err error
 		if password, err = config.ReadSecret(p.From); err != nil {
-			f.tell(fmt.Errorf("--password-file: %w", err), s)
-			return exitUsage
+			return reportError(fmt.Errorf("--password-file: %w", err), exitUsage, f.JSON, s)
 		}
 		generated = ""
 	}
 	return f.change(s, generated, func(ctx context.Context, api *client.Client) (cluster.Users, error) { return send(ctx, api, password) })
 }
 
-func (c *usersListCommand) run(_ []string, s streams) int {
+func (c *usersListCommand) run(s streams) int {
 	return call(&c.managerFlags, s, (*client.Client).Users, (*console.Console).Users)
 }
 
-func (c *usersAddCommand) run(_ []string, s streams) int {
+func (c *usersAddCommand) run(s streams) int {
 	return c.withPassword(c.passwordFlags, s, func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
 		return api.AddUser(ctx, cluster.NewUser{Name: c.Name, Roles: c.Role, Password: password})
 	})
 }
 
-func (c *usersEditCommand) run(_ []string, s streams) int {
+func (c *usersEditCommand) run(s streams) int {
 	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
 		return api.EditUser(ctx, c.Name, cluster.UserEdit{Roles: c.Role})
 	})
@@ -126,7 +123,7 @@ func (c *usersPasswordCommand) validate() error {
 	return c.userFlags.validate()
 }
 
-func (c *usersPasswordCommand) run(_ []string, s streams) int {
+func (c *usersPasswordCommand) run(s streams) int {
 	send := func(ctx context.Context, api *client.Client, password string) (cluster.Users, error) {
 		return api.EditUser(ctx, c.Name, cluster.UserEdit{Password: password, KeepOld: c.KeepOld, DropOld: c.DropOld})
 	}
@@ -136,7 +133,7 @@ func (c *usersPasswordCommand) run(_ []string, s streams) int {
 	return c.withPassword(c.passwordFlags, s, send)
 }
 
-func (c *usersRemoveCommand) run(_ []string, s streams) int {
+func (c *usersRemoveCommand) run(s streams) int {
 	return c.change(s, "", func(ctx context.Context, api *client.Client) (cluster.Users, error) {
 		return api.RemoveUser(ctx, c.Name)
 	})

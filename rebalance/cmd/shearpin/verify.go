@@ -12,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
 // verifyCommand compares replicas with their actives. Its exit status is 0 only if all are equal.
@@ -44,7 +43,7 @@ func parseVBuckets(ranges string) (vbs []uint16, err error) {
 			last, err = strconv.ParseUint(strings.TrimSpace(to), 10, 16)
 		}
 		if err != nil || last < first {
-			return nil, &demo.FlagError{Flag: "--vbuckets", Value: ranges, Why: "must be numbers and ranges such as 0-99,512"}
+			return nil, badFlag("--vbuckets", ranges, "must be numbers and ranges such as 0-99,512")
 		}
 		for vb := first; vb <= last; vb++ {
 			vbs = append(vbs, uint16(vb))
@@ -53,14 +52,12 @@ func parseVBuckets(ranges string) (vbs []uint16, err error) {
 	return vbs, nil
 }
 
-func (c *verifyCommand) run(_ []string, s streams) int {
-	var report *rebalance.VerifyReport
+func (c *verifyCommand) run(s streams) int {
 	if !c.JSON {
-		defer time.AfterFunc(silentFor, func() { fmt.Fprintf(s.err, "comparing the copies of %s\n", c.Bucket) }).Stop()
+		defer time.AfterFunc(quietPeriod, func() { fmt.Fprintf(s.err, "comparing the copies of %s\n", c.Bucket) }).Stop()
 	}
-	status := call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (_ *rebalance.VerifyReport, err error) {
-		report, err = c.verify(ctx, api)
-		return report, err
+	report, status := query(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.VerifyReport, error) {
+		return c.verify(ctx, api)
 	}, func(screen *console.Console, report *rebalance.VerifyReport) { screen.Verified(*report) })
 	if status == exitComplete && !report.Equal {
 		return exitFailed
@@ -68,7 +65,7 @@ func (c *verifyCommand) run(_ []string, s streams) int {
 	return status
 }
 
-// verifyAtOnce is how many vbuckets a further request names. They have to fit into its URL.
+// verifyAtOnce limits the vbuckets of a follow-up request, because they have to fit into its URL.
 const verifyAtOnce = 1024
 
 // verify continues a comparison for which the manager has run out of time, as long as each request compares more replicas.

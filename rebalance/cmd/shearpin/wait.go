@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -26,7 +26,7 @@ type waitCommand struct {
 	Idle     bool          `help:"Wait until a manager leads, and no rebalance or failover is running."`
 	Up       bool          `help:"Wait until all active nodes and their agents are up, even if replicas are missing."`
 	Managers bool          `help:"Wait until all managers and all members of etcd work. A standby that was killed still counts for up to 5 s."`
-	Settled  bool          `help:"Wait until a machine can be taken away: for 6 s, the cluster has been healthy and balanced, with all managers, no failed-over node and no maintenance window."`
+	Settled  bool          `help:"Wait until a machine can be spared: healthy and balanced for 6 s, with all managers, no failed-over node and no maintenance window."`
 	Buckets  []string      `placeholder:"BUCKET" help:"Wait until these buckets exist and serve clients."`
 	Timeout  time.Duration `default:"5m" help:"Give up after this time (${default})."`
 	Verbose  bool          `env:"SHEARPIN_WAIT_VERBOSE" help:"Say every 10 s what is still missing."`
@@ -39,14 +39,11 @@ func (c *waitCommand) validate() error {
 	if !c.Healthy && !c.Balanced && !c.Idle && !c.Up && !c.Managers && !c.Settled && len(c.Buckets) == 0 {
 		return errors.New("say what to wait for: --healthy, --balanced, --idle, --up, --managers, --settled or --buckets")
 	}
-	if c.Timeout <= 0 {
-		return &demo.FlagError{Flag: "--timeout", Value: c.Timeout.String(), Why: "must be more than 0"}
-	}
-	return c.managerFlags.validate()
+	return cmp.Or(checkPositive("--timeout", c.Timeout), c.managerFlags.validate())
 }
 
-// waited is the result as JSON.
-type waited struct {
+// waitResult is the result as JSON.
+type waitResult struct {
 	Done bool `json:"done"`
 	// Missing lists the conditions that were not met in time.
 	Missing []string `json:"missing"`
@@ -54,16 +51,10 @@ type waited struct {
 	FailedOver []string `json:"failed_over,omitempty"`
 }
 
-func (c *waitCommand) run(_ []string, s streams) int {
+func (c *waitCommand) run(s streams) int {
 	status, exit := c.await(s)
 	if exit == exitComplete {
-		result := waited{Done: true, Missing: []string{}}
-		for _, member := range status.Members {
-			if member.Membership == rebalance.FailedOver {
-				result.FailedOver = append(result.FailedOver, member.Name)
-			}
-		}
-		c.show(result, c.achieved(status), s)
+		c.show(waitResult{Done: true, Missing: []string{}, FailedOver: failedOver(status.Members)}, c.achieved(status), s)
 	}
 	return exit
 }
@@ -72,14 +63,13 @@ func (c *waitCommand) run(_ []string, s streams) int {
 func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	api, err := c.client()
 	if err != nil {
-		c.tell(err, s)
-		return client.Status{}, exitUsage
+		return status, reportError(err, exitUsage, c.JSON, s)
 	}
 	defer api.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Timeout)
 	defer cancel()
 	began, answered := time.Now(), false
-	sayAt := began.Add(silentFor)
+	nextReport := began.Add(quietPeriod)
 	err = conditions.Await(ctx, c.Settled, func(ctx context.Context) (unmet []rebalance.Unmet, err error) {
 		select {
 		case <-s.signals:
@@ -87,16 +77,15 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 		default:
 		}
 		var missing []string
-		status, missing, err = c.look(ctx, api, time.Since(began))
-		var refused *client.Problem
-		if errors.As(err, &refused) && refused.Code == client.CodeUnauthorised || errors.Is(err, fs.ErrPermission) || ctx.Err() != nil {
+		status, missing, err = c.poll(ctx, api, time.Since(began))
+		if hasCode(err, client.CodeUnauthorised) || errors.Is(err, fs.ErrPermission) || ctx.Err() != nil {
 			return nil, err
 		}
 		if answered = !errors.As(err, new(*client.UnreachableError)); err != nil {
 			missing = []string{err.Error()}
 		}
-		if c.Verbose && len(missing) > 0 && time.Now().After(sayAt) {
-			sayAt = time.Now().Add(10 * time.Second)
+		if c.Verbose && len(missing) > 0 && time.Now().After(nextReport) {
+			nextReport = time.Now().Add(10 * time.Second)
 			fmt.Fprintf(s.err, "  waiting: %s\n", printable.Line(strings.Join(missing, "; ")))
 		}
 		for _, reason := range missing {
@@ -111,15 +100,15 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	case !errors.As(err, &late):
 		return status, c.status(err, s)
 	}
-	c.show(waited{Missing: conditions.Reasons(late.Unmet)}, "", s)
+	c.show(waitResult{Missing: conditions.Reasons(late.Unmet)}, "", s)
 	if !answered {
 		return status, exitUnreachable
 	}
 	return status, exitFailed
 }
 
-// look polls the manager once, and returns the unmet conditions. elapsed is how long the command has been waiting.
-func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time.Duration) (status client.Status, missing []string, err error) {
+// poll queries the manager once, and returns the unmet conditions. elapsed is how long the command has been waiting.
+func (c *waitCommand) poll(ctx context.Context, api *client.Client, elapsed time.Duration) (status client.Status, missing []string, err error) {
 	if c.Healthy || c.Settled {
 		var unready *client.Problem
 		_, err := api.Ready(ctx)
@@ -165,7 +154,7 @@ func (c *waitCommand) look(ctx context.Context, api *client.Client, elapsed time
 	return status, append(missing, unserved(status, c.Buckets)...), nil
 }
 
-// The library judges the cluster itself. The command adds what only it knows about: the other managers, and the buckets of the configuration.
+// The library judges the cluster itself. The functions below add what only the command knows about: the other managers, and the buckets of the configuration.
 
 // unsettled says why no machine should be taken away.
 func unsettled(status client.Status) []string {
@@ -193,9 +182,9 @@ func uncreated(status client.Status) (missing []string) {
 	return missing
 }
 
-func inactive(members []rebalance.Member) (names []string) {
+func failedOver(members []rebalance.Member) (names []string) {
 	for _, m := range members {
-		if m.Membership != rebalance.Active {
+		if m.Membership == rebalance.FailedOver {
 			names = append(names, m.Name)
 		}
 	}
@@ -223,33 +212,28 @@ func unserved(status client.Status, buckets []string) (missing []string) {
 
 // achieved summarises the conditions that were met.
 func (c *waitCommand) achieved(status client.Status) string {
-	var is []string
-	if c.Healthy {
-		is = append(is, "healthy")
+	var met []string
+	for _, condition := range []struct {
+		wanted bool
+		text   string
+	}{
+		{c.Healthy, "healthy"},
+		{c.Balanced, "balanced"},
+		{c.Idle, "idle"},
+		{c.Up, "up"},
+		{c.Managers, "all managers running"},
+		{c.Settled, "settled"},
+		{len(c.Buckets) > 0, "serving " + strings.Join(c.Buckets, ", ")},
+	} {
+		if condition.wanted {
+			met = append(met, condition.text)
+		}
 	}
-	if c.Balanced {
-		is = append(is, "balanced")
-	}
-	if c.Idle {
-		is = append(is, "idle")
-	}
-	if c.Up {
-		is = append(is, "up")
-	}
-	if c.Managers {
-		is = append(is, "all managers running")
-	}
-	if c.Settled {
-		is = append(is, "settled")
-	}
-	if len(c.Buckets) > 0 {
-		is = append(is, "serving "+strings.Join(c.Buckets, ", "))
-	}
-	return fmt.Sprintf("%s: %s, %s", strings.Join(is, ", "), trouble.Count(len(status.Members), "node"), trouble.Count(len(status.Buckets), "bucket"))
+	return fmt.Sprintf("%s: %s, %s", strings.Join(met, ", "), trouble.Count(len(status.Members), "node"), trouble.Count(len(status.Buckets), "bucket"))
 }
 
 // show prints the result.
-func (c *waitCommand) show(w waited, achieved string, s streams) {
+func (c *waitCommand) show(w waitResult, achieved string, s streams) {
 	switch {
 	case c.JSON:
 		printJSON(s.out, w)
@@ -262,5 +246,5 @@ func (c *waitCommand) show(w waited, achieved string, s streams) {
 	}
 }
 
-// silentFor is how long a command may wait before it prints what it is waiting for.
-const silentFor = 2 * time.Second
+// quietPeriod is how long a command may wait before it prints what it is waiting for.
+const quietPeriod = 2 * time.Second

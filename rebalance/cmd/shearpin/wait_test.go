@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-func TestWhatAClusterLacks(t *testing.T) {
+func TestWaitNamesEachUnmetCondition(t *testing.T) {
 	const healthy, balanced, serving = "healthy", "balanced", "serving"
 	member := func(name string) rebalance.Member {
 		return rebalance.Member{Node: rebalance.Node{Name: name}, Membership: rebalance.Active}
@@ -132,11 +132,11 @@ func TestWaitingForManagersIgnoresAnEarlierCheck(t *testing.T) {
 }
 
 // What nodes and other users say ends up in errors too.
-func TestErrorsCannotCommandATerminal(t *testing.T) {
+func TestControlCharactersInErrorsAreEscaped(t *testing.T) {
 	var out bytes.Buffer
 	s := streams{out: &out, err: &out}
-	new(managerFlags).tell(&client.Problem{Cause: []string{"a", "b", "c\x1b[2J"}}, s)
-	new(waitCommand).show(waited{Missing: []string{"d\x1b[2J"}}, "", s)
+	reportError(&client.Problem{Cause: []string{"a", "b", "c\x1b[2J"}}, exitFailed, false, s)
+	new(waitCommand).show(waitResult{Missing: []string{"d\x1b[2J"}}, "", s)
 	assert.Contains(t, out.String(), `c\x1b[2J`)
 	assert.Contains(t, out.String(), `d\x1b[2J`)
 	assert.NotContains(t, out.String(), "\x1b")

@@ -100,7 +100,9 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 	require.NoError(t, os.MkdirAll(filepath.Join(root, "var/lib/systemd"), 0o755)) // every Debian system has it, for the state of its helpers
 	before := files()
 	dpkg("--install", deb)
-	assert.Subset(t, files(), []string{"lib/systemd/system/shearpin-agent.service", "lib/systemd/system/shearpin-backup@.timer", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml"})
+	assert.Subset(t, files(), []string{
+		"lib/systemd/system/shearpin-agent.service", "lib/systemd/system/shearpin-backup@.timer", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml",
+	})
 	assert.Contains(t, run(t, filepath.Join(root, "usr/bin/shearpin"), "--version"), "commit")
 	dpkg("--install", deb) // as an upgrade
 	dpkg("--purge", "shearpin")
@@ -116,11 +118,14 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 }
 
 func TestSystemdAcceptsTheUnits(t *testing.T) {
-	for _, name := range []string{"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service", "shearpin-backup.service"} {
+	for _, name := range []string{
+		"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service", "shearpin-backup.service",
+	} {
 		assert.NotContains(t, read(t, "systemd/"+name), "RestartPrevent", "a panic has the exit status of a wrong configuration")
-		// It looks for the programs.
+		// systemd-analyze checks that the programs exist.
 		unit := filepath.Join(t.TempDir(), name)
-		text := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ", "=/usr/lib/", "="+packaged(t, "usr/lib")+"/").Replace(read(t, "systemd/"+name))
+		paths := strings.NewReplacer("=/usr/bin/shearpin ", "="+packaged(t, "usr/bin/shearpin")+" ", "=/bin/kill ", "=/bin/sh ", "=/usr/lib/", "="+packaged(t, "usr/lib")+"/")
+		text := paths.Replace(read(t, "systemd/"+name))
 		require.NoError(t, os.WriteFile(unit, []byte(text), 0o644))
 		assert.NotContains(t, run(t, "systemd-analyze", "verify", "--man=no", unit), name, "a key that it ignores is only a warning")
 		run(t, "systemd-analyze", "security", "--offline=yes", "--threshold=15", unit)

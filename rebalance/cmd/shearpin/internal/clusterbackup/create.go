@@ -22,17 +22,17 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// answerLimit is how long the manager or a node may take to answer a request.
-const answerLimit = 30 * time.Second
+// requestTimeout is how long the manager or a node may take to answer a request.
+const requestTimeout = 30 * time.Second
 
-// briefLimit is for requests that a backup can do without.
-const briefLimit = 10 * time.Second
+// optionalTimeout is the timeout of requests that a backup can do without.
+const optionalTimeout = 10 * time.Second
 
 // Create saves the users and settings, and backs up every bucket. It does all that it can, even without a manager; the error says what is
 // missing. config is the path of the manager's configuration.
 func (j *Job) Create(ctx context.Context, config string, when backup.Schedule) (made Result[backup.Created], err error) {
 	var names []string
-	s, storeBackup, unsaved := j.ask(ctx)
+	s, storeBackup, unsaved := j.fetchSettings(ctx)
 	answered := s != nil
 	if answered {
 		for _, b := range s.Buckets {
@@ -87,13 +87,13 @@ const watchInterval = 2 * time.Second
 // create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s is nil if the manager has not answered.
 func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
 	when.Emptied = j.emptied
-	if s == nil || !s.names(name) {
+	if s == nil || !s.hasName(name) {
 		return backup.Create(ctx, j.access(name), folder, when, j.Progress)
 	}
 	deleted := func(ctx context.Context) bool {
 		status, err := j.status(ctx)
 		return err == nil && status.Cluster.UUID == s.Cluster.UUID &&
-			!slices.ContainsFunc(status.Buckets, func(b cluster.BucketStatus) bool { return b.Name == name && s.has(b.UUID) })
+			!slices.ContainsFunc(status.Buckets, func(b cluster.BucketStatus) bool { return b.Name == name && s.hasUUID(b.UUID) })
 	}
 	watched, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
@@ -123,7 +123,7 @@ func (j *Job) status(ctx context.Context) (client.Status, error) {
 	if j.Manager == nil {
 		return client.Status{}, cmp.Or(j.NoManager, errors.ErrUnsupported)
 	}
-	ctx, cancel := context.WithTimeout(ctx, briefLimit)
+	ctx, cancel := context.WithTimeout(ctx, optionalTimeout)
 	defer cancel()
 	return j.Manager.Status(ctx)
 }
@@ -145,9 +145,9 @@ func (j *Job) emptied(ctx context.Context, uuid string) (vbs []uint16, known boo
 	return nil, false
 }
 
-// Report tells the manager about an attempt to back up a bucket, even if ctx has ended.
+// Report records an attempt to back up a bucket with the manager, even if ctx has ended.
 func Report(ctx context.Context, manager *client.Client, bucket string, made backup.Created, failed error, warn func(string)) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), briefLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), optionalTimeout)
 	defer cancel()
 	attempt := cluster.BackupAttempt{Complete: made.UUID}
 	if failed != nil {
@@ -158,12 +158,12 @@ func Report(ctx context.Context, manager *client.Client, bucket string, made bac
 	}
 }
 
-// ask gets the settings and a backup of the store from the manager. If only a later request fails, s still has the buckets.
-func (j *Job) ask(ctx context.Context) (s *settings, storeBackup []byte, err error) {
+// fetchSettings gets the settings and a backup of the store from the manager. If only a later request fails, s still has the buckets.
+func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byte, err error) {
 	if j.Manager == nil {
 		return nil, nil, j.NoManager
 	}
-	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	status, err := j.Manager.Status(ctx)
 	if err != nil {
@@ -215,7 +215,7 @@ func usersIn(ctx context.Context, storeBackup []byte) (accounts []byte, err erro
 // save writes the files of a cluster.
 func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 	if kv.CheckBucketName(s.Cluster.UUID) != nil {
-		return fmt.Errorf("the manager names its cluster %q, which is no UUID", s.Cluster.UUID)
+		return fmt.Errorf("the manager names its cluster %q, which is not a UUID", s.Cluster.UUID)
 	}
 	dir := filepath.Join(j.Folder, clustersDir, s.Cluster.UUID)
 	sealed, err := backup.Seal(s)
@@ -237,7 +237,7 @@ func (j *Job) save(s *settings, storeBackup []byte, config string) error {
 // bucketsOnNodes lists the buckets without a manager. An engine that has restarted has none, so it is an error if a bucket is missing that
 // the last backup had.
 func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
-	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	names, err = backup.Buckets(ctx, j.Access)
 	all, _ := loadSettings(j.Folder) // the backup fails anyway

@@ -19,7 +19,7 @@ import (
 )
 
 // Without the report, no alert would fire for a cluster whose backups have never succeeded.
-func TestAManagerThatOnlyAnswersInPartLearnsOfTheFailure(t *testing.T) {
+func TestAFailedBackupIsReportedEvenIfOtherRequestsFail(t *testing.T) {
 	reports, api := make(chan cluster.BackupAttempt, 1), http.NewServeMux()
 	api.HandleFunc("GET "+client.Prefix+"/status", func(w http.ResponseWriter, _ *http.Request) {
 		_, err := w.Write([]byte(`{"buckets":[{"name":"orders"}]}`))

@@ -53,11 +53,11 @@ type bucket struct {
 	Backend string `json:"backend,omitempty"`
 }
 
-func (s *settings) has(uuid string) bool {
+func (s *settings) hasUUID(uuid string) bool {
 	return slices.ContainsFunc(s.Buckets, func(b bucket) bool { return b.UUID == uuid })
 }
 
-func (s *settings) names(name string) bool {
+func (s *settings) hasName(name string) bool {
 	return slices.ContainsFunc(s.Buckets, func(b bucket) bool { return b.Name == name })
 }
 
@@ -99,7 +99,7 @@ func BucketFolders(ctx context.Context, folder string, warn func(string)) (folde
 	}
 	all, err := loadSettings(folder)
 	for _, name := range names {
-		if dir := filepath.Join(folder, bucketsDir, name); len(all) > 0 && !all[len(all)-1].names(name) && onlyUnfinished(ctx, dir) {
+		if dir := filepath.Join(folder, bucketsDir, name); len(all) > 0 && !all[len(all)-1].hasName(name) && onlyUnfinished(ctx, dir) {
 			warn(fmt.Sprintf("%s has no complete backup, and the cluster had no such bucket at its last backup", dir))
 		} else {
 			folders = append(folders, dir)

@@ -45,12 +45,12 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	if err == nil && len(filled) > 0 && status.Restoring.From != s.Cluster.UUID {
 		err = fmt.Errorf("the cluster has documents in %s, so nothing was restored; backup restore writes into a bucket that is in use", strings.Join(filled, ", "))
 	}
+	if err != nil {
+		return done, err
+	}
 	mark := cluster.Restoring{From: s.Cluster.UUID}
 	if status.Restoring.From == mark.From {
 		mark = status.Restoring
-	}
-	if err != nil {
-		return done, err
 	}
 	buckets = slices.DeleteFunc(buckets, func(b planned) bool {
 		restored := len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) && slices.Contains(filled, b.Name)
@@ -99,13 +99,13 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	return done, errors.Join(err, j.mark(ctx, mark))
 }
 
-// mark tells the manager that the restore is unfinished, and where its folder is.
+// mark records with the manager that the restore is unfinished, and where its folder is.
 func (j *Job) mark(ctx context.Context, mark cluster.Restoring) (err error) {
 	if mark.Folder, err = filepath.Abs(j.Folder); err != nil {
 		return err
 	}
 	err = j.Manager.SetRestoring(ctx, mark)
-	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest { // a manager of 6da424b9 knows no folder
+	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest { // a manager of 6da424b9 refuses the field
 		mark.Folder = ""
 		return j.Manager.SetRestoring(ctx, mark)
 	}
@@ -220,7 +220,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 		}
 	}
 	ours := func(b backup.Summary) bool {
-		return s.has(b.UUID) || b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.has(b.UUID) })
+		return s.hasUUID(b.UUID) || b.Started.After(s.Saved) && !slices.ContainsFunc(all, func(other *settings) bool { return other.hasUUID(b.UUID) })
 	}
 	for i := range buckets {
 		b := &buckets[i]

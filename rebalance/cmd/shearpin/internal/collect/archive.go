@@ -24,10 +24,10 @@ type Part struct {
 var partSize = 32 << 20
 
 const (
-	// partLimit is the timeout for one part.
-	partLimit = 15 * time.Second
-	// together is how many parts are collected at the same time.
-	together = 4
+	// partTimeout is the timeout for one part.
+	partTimeout = 15 * time.Second
+	// concurrentParts is how many parts are collected at the same time.
+	concurrentParts = 4
 )
 
 // Missing is a part that is absent from the archive, or incomplete.
@@ -51,15 +51,15 @@ func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide 
 		return err
 	}
 	var missing []Missing
-	pages := make([]*page, len(parts))
+	buffers := make([]*buffer, len(parts))
 	for i, part := range parts {
-		for j := i; j < min(i+together, len(parts)); j++ {
-			if pages[j] == nil {
-				pages[j] = begin(ctx, parts[j])
+		for j := i; j < min(i+concurrentParts, len(parts)); j++ {
+			if buffers[j] == nil {
+				buffers[j] = begin(ctx, parts[j])
 			}
 		}
-		text, err := pages[i].end()
-		pages[i] = nil // free the memory
+		text, err := buffers[i].end()
+		buffers[i] = nil // free the memory
 		if err != nil {
 			missing = append(missing, Missing{Part: part.Name, Why: string(hide([]byte(err.Error())))})
 		}
@@ -80,11 +80,11 @@ func Archive(ctx context.Context, w io.Writer, about string, parts []Part, hide 
 	return missing, errors.Join(add("summary.txt", []byte(summary)), archive.Close())
 }
 
-// page buffers a part while it is being written. If its writer hangs, the partial content is used.
-type page struct {
-	done chan error
-	ctx  context.Context //nolint:containedctx // of the part
-	free context.CancelFunc
+// buffer holds a part while it is being written. If its writer hangs, the partial content is used.
+type buffer struct {
+	done   chan error
+	ctx    context.Context //nolint:containedctx // of the part
+	cancel context.CancelFunc
 
 	mu   sync.Mutex
 	text []byte
@@ -93,15 +93,15 @@ type page struct {
 }
 
 // begin starts to write a part.
-func begin(ctx context.Context, part Part) *page {
-	p := &page{done: make(chan error, 1)}
-	p.ctx, p.free = context.WithTimeoutCause(ctx, partLimit, fmt.Errorf("it took more than %v", partLimit))
+func begin(ctx context.Context, part Part) *buffer {
+	p := &buffer{done: make(chan error, 1)}
+	p.ctx, p.cancel = context.WithTimeoutCause(ctx, partTimeout, fmt.Errorf("it took more than %v", partTimeout))
 	go func() { p.done <- part.Write(p.ctx, p) }()
 	return p
 }
 
 // Write implements [io.Writer].
-func (p *page) Write(text []byte) (int, error) {
+func (p *buffer) Write(text []byte) (int, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.taken {
@@ -116,8 +116,8 @@ func (p *page) Write(text []byte) (int, error) {
 }
 
 // end waits until the part is complete or times out.
-func (p *page) end() (text []byte, err error) {
-	defer p.free()
+func (p *buffer) end() (text []byte, err error) {
+	defer p.cancel()
 	select {
 	case err = <-p.done:
 	case <-p.ctx.Done():

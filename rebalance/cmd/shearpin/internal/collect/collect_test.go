@@ -48,7 +48,7 @@ func says(text string, err error) func(context.Context, io.Writer) error {
 }
 
 // One part that hangs, even if it ignores that its time is over, costs its time and nothing else.
-func TestTheArchiveHasWhatCameInTime(t *testing.T) {
+func TestTheArchiveHasThePartsThatArriveInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()

@@ -9,17 +9,17 @@ import (
 	"strings"
 )
 
-// shortest is the minimum length of a secret that is hidden. Shorter ones would match too many ordinary words.
-const shortest = 6
+// minSecret is the minimum length of a secret that is hidden. Shorter ones would match too many ordinary words.
+const minSecret = 6
 
 // Hider returns a function that replaces secrets in a text, in all the ways in which logs and JSON write them. Our code never writes secrets; this catches
 // those that people type in the wrong place, such as a password in the reason for a change.
 func Hider(secrets []string) func(text []byte) []byte {
 	var pairs []string
-	secrets = slices.SortedFunc(slices.Values(secrets), func(a, b string) int { return len(b) - len(a) }) // longest first, because one secret may be a prefix of another
-	for _, secret := range secrets {
+	// The longest come first, because one secret may be a prefix of another.
+	for _, secret := range slices.SortedFunc(slices.Values(secrets), func(a, b string) int { return len(b) - len(a) }) {
 		encoded, err := json.Marshal(secret)
-		if len(secret) < shortest || err != nil {
+		if len(secret) < minSecret || err != nil {
 			continue
 		}
 		for _, form := range []string{
@@ -28,9 +28,6 @@ func Hider(secrets []string) func(text []byte) []byte {
 		} {
 			pairs = append(pairs, form, "(hidden)")
 		}
-	}
-	if pairs == nil {
-		return func(text []byte) []byte { return text }
 	}
 	replacer := strings.NewReplacer(pairs...)
 	return func(text []byte) []byte { return []byte(replacer.Replace(string(text))) }

@@ -48,8 +48,8 @@ func Direct(endpoint kv.Endpoint) Node {
 // groups are the statistics that are collected. None of them has keys or values of documents, or passwords.
 var groups = []string{"", "vbucket-details", "dcp", "warmup", "diskinfo"}
 
-// nodeLimit is the timeout for one node. It is shorter than the manager's timeout for the whole answer.
-const nodeLimit = 8 * time.Second
+// nodeTimeout is the timeout for one node. It is shorter than the manager's timeout for the whole answer.
+const nodeTimeout = 8 * time.Second
 
 // stats is a line of the answer.
 type stats struct {
@@ -67,7 +67,7 @@ func Nodes(ctx context.Context, nodes []Node, w io.Writer) error {
 	var all sync.WaitGroup
 	for i, node := range nodes {
 		all.Go(func() {
-			ctx, cancel := context.WithTimeoutCause(ctx, nodeLimit, fmt.Errorf("no answer within %v", nodeLimit))
+			ctx, cancel := context.WithTimeoutCause(ctx, nodeTimeout, fmt.Errorf("no answer within %v", nodeTimeout))
 			defer cancel()
 			errs[i] = node.write(ctx, partSize/len(nodes), &texts[i])
 		})
@@ -87,7 +87,7 @@ func (n Node) write(ctx context.Context, size int, w *bytes.Buffer) error {
 	if err != nil {
 		return fmt.Errorf("node %s: %w", n.Name, err)
 	}
-	var silent error
+	var unanswered error
 	for _, bucket := range buckets {
 		for _, group := range groups {
 			line := stats{Node: n.Name, Bucket: bucket, Group: group, Stats: map[string]string{}}
@@ -108,10 +108,10 @@ func (n Node) write(ctx context.Context, size int, w *bytes.Buffer) error {
 			}
 			if group == "" && line.Error != "" { // every engine has the default group, so the others would fail too
 				prefix := "node " + n.Name
-				silent = errors.New(prefix + ": " + strings.TrimPrefix(line.Error, prefix+" "))
+				unanswered = errors.New(prefix + ": " + strings.TrimPrefix(line.Error, prefix+" "))
 				break
 			}
 		}
 	}
-	return silent
+	return unanswered
 }

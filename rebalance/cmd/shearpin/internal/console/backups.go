@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/clusterbackup"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -16,7 +17,6 @@ import (
 func (c *Console) Backups(all []backup.Summary) {
 	rows := [][]string{{"BACKUP", "STATE", "KIND", "BUCKET", "STARTED", "CHANGES", "SIZE"}}
 	var problems []string
-	named := map[string]bool{}
 	for _, b := range all {
 		started := "-"
 		if !b.Started.IsZero() {
@@ -29,16 +29,10 @@ func (c *Console) Backups(all []backup.Summary) {
 		rows = append(rows, []string{
 			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")), started, strconv.Itoa(b.Changes), size(b.Bytes),
 		})
-		for _, problem := range b.Problems {
-			if !named[problem] {
-				named[problem], problems = true, append(problems, problem)
-			}
-		}
+		problems = append(problems, b.Problems...)
 	}
-	c.narrowed(rows, "BUCKET", "CHANGES")
-	for _, problem := range problems {
-		c.Step(problem)
-	}
+	c.fittedTable(rows, "BUCKET", "CHANGES")
+	c.lines(lists.Union(problems))
 }
 
 // BackupCreated prints a summary of a new backup.

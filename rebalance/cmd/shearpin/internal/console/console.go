@@ -1,11 +1,11 @@
-// Package console prints for people: a progress bar on a terminal, plain lines elsewhere, and a summary that can be
-// read at 3 a.m.
+// Package console prints for people: tables, summaries, and progress as a bar on a terminal or as plain lines elsewhere.
 package console
 
 import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -14,6 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
@@ -33,8 +34,8 @@ func New(out io.Writer, terminal bool) *Console {
 	return &Console{out: out, terminal: terminal, columns: func() int { return columnsOf(out) }}
 }
 
-// usualColumns is for terminals that do not say how wide they are.
-const usualColumns = 80
+// defaultColumns is for terminals that do not say how wide they are.
+const defaultColumns = 80
 
 func columnsOf(out io.Writer) int {
 	if f, ok := out.(*os.File); ok {
@@ -42,36 +43,39 @@ func columnsOf(out io.Writer) int {
 			return columns
 		}
 	}
-	return usualColumns
+	return defaultColumns
 }
 
 const (
 	widestBar, narrowestBar = 30, 4
-	// besideBar is the width of a line's percentage, frame and spaces. besideCount is the width of a large count and the times.
-	besideBar, besideCount = 12, 32
+	// barFrameWidth is the width of a line's percentage, frame and spaces. countWidth is the width of a large count and the times.
+	barFrameWidth, countWidth = 12, 32
 )
 
 // Step writes one line.
-func (c *Console) Step(text string) {
-	c.aside(func() { fmt.Fprintln(c.out, printable.Text(text)) })
+func (c *Console) Step(text string) { c.write(text + "\n") }
+
+// write escapes what a terminal would interpret.
+func (c *Console) write(text string) {
+	c.withoutBar(func() { fmt.Fprint(c.out, printable.Text(text)) })
 }
 
-// Beside wraps another writer that may end up on the same screen, such as that of the log, so that its lines do not
+// SharingScreen wraps another writer that may end up on the same screen, such as that of the log, so that its lines do not
 // break the progress bar.
-func (c *Console) Beside(w io.Writer) io.Writer { return &beside{c, w} }
+func (c *Console) SharingScreen(w io.Writer) io.Writer { return &sharedScreen{c, w} }
 
-type beside struct {
+type sharedScreen struct {
 	console *Console
 	w       io.Writer
 }
 
-func (b *beside) Write(p []byte) (n int, err error) {
-	b.console.aside(func() { n, err = b.w.Write(p) })
+func (b *sharedScreen) Write(p []byte) (n int, err error) {
+	b.console.withoutBar(func() { n, err = b.w.Write(p) })
 	return n, err
 }
 
-// aside hides the bar while write runs.
-func (c *Console) aside(write func()) {
+// withoutBar hides the bar while write runs.
+func (c *Console) withoutBar(write func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.bar == nil {
@@ -101,13 +105,13 @@ func (c *Console) Begin(text string, total int) demo.Task {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	label, columns := fmt.Sprintf("%-24s", text), c.columns()
-	left := columns - utf8.RuneCountInString(label) - besideBar
-	counted := left >= besideCount+narrowestBar
+	left := columns - utf8.RuneCountInString(label) - barFrameWidth
+	counted := left >= countWidth+narrowestBar
 	if counted {
-		left -= besideCount
+		left -= countWidth
 	}
 	options := []progressbar.Option{
-		progressbar.OptionSetDescription(cut(label, columns-besideBar-narrowestBar)), progressbar.OptionSetPredictTime(counted),
+		progressbar.OptionSetDescription(cut(label, columns-barFrameWidth-narrowestBar)), progressbar.OptionSetPredictTime(counted),
 		progressbar.OptionSetElapsedTime(counted),
 	}
 	if counted {
@@ -177,4 +181,30 @@ func (t *task) End() {
 	defer t.console.mu.Unlock()
 	t.console.endBar()
 	fmt.Fprintf(t.console.out, "%s: %d of %d in %.1f s\n", t.text, t.done, t.total, time.Since(t.began).Seconds())
+}
+
+func (c *Console) lines(all []string) {
+	for _, line := range all {
+		c.Step(line)
+	}
+}
+
+func (c *Console) findings(found []trouble.Finding) { c.lines(trouble.Texts(found)) }
+
+func (c *Console) list(lines []string) {
+	for _, line := range lines {
+		c.Step("  " + line)
+	}
+}
+
+// Because returns a line for each cause, outermost first, each indented below the one that it explains.
+func Because(causes []string) []string {
+	lines := make([]string, len(causes))
+	for depth, cause := range causes {
+		if depth > 0 {
+			cause = strings.Repeat("  ", depth-1) + "└ because " + cause
+		}
+		lines[depth] = cause
+	}
+	return lines
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 )
 
-func TestPlainLinesComeNowAndThen(t *testing.T) {
+func TestProgressWithoutATerminalPrintsALineEveryTwentyPercent(t *testing.T) {
 	var out bytes.Buffer
 	c := console.New(&out, false)
 	task := c.Begin("loading", 1000)
@@ -26,7 +26,7 @@ func TestPlainLinesComeNowAndThen(t *testing.T) {
 		"loading: 80 % (800 of 1000)\nloading: 1000 of 1000\n", out.String())
 }
 
-func TestPlainLinesOfATaskThatWasBrokenOff(t *testing.T) {
+func TestAnAbortedTaskPrintsHowFarItGot(t *testing.T) {
 	var out bytes.Buffer
 	task := console.New(&out, false).Begin("moves", 3)
 	task.Set(2)
@@ -49,7 +49,7 @@ func TestBarIsRedrawnAndLeavesOneLine(t *testing.T) {
 	c := console.New(&out, true)
 	task := c.Begin("loading", 10)
 	task.Set(4)
-	fmt.Fprintln(c.Beside(&out), "a warning")
+	fmt.Fprintln(c.SharingScreen(&out), "a warning")
 	task.Set(10)
 	task.End()
 	c.Step("next")
@@ -93,7 +93,7 @@ Result        failed, in 3.2 s
 `, out.String())
 }
 
-func TestWhatWasInterruptedHasNotFailed(t *testing.T) {
+func TestAnInterruptedDemoIsNotShownAsFailed(t *testing.T) {
 	var out bytes.Buffer
 	why := "interrupted while loading documents"
 	console.New(&out, false).Summary(&demo.Result{
@@ -103,12 +103,12 @@ func TestWhatWasInterruptedHasNotFailed(t *testing.T) {
 }
 
 // Names and reasons are whatever somebody has typed, and a terminal would do what they say.
-func TestWhatATerminalWouldObeyIsEscaped(t *testing.T) {
+func TestControlCharactersAreEscaped(t *testing.T) {
 	const name, shown = "caf\u00e9\x1b[2J\r\u009b1m\u202e\x7f", `café\x1b[2J\r\u009b1m\u202e\x7f`
 	var out bytes.Buffer
 	c := console.New(&out, true)
 	c.Step(name)
-	c.Buckets([]rebalance.BucketStatus{{Name: name}})
+	c.Buckets(rebalance.Status{Buckets: []rebalance.BucketStatus{{Name: name}}})
 	c.Report(&rebalance.Report{ID: name, Cause: []string{name}})
 	text := name
 	c.Summary(&demo.Result{Rebalances: []demo.Rebalance{{Cause: []string{name}}}, Error: &text, Failures: []string{name}})
@@ -121,7 +121,7 @@ func TestWhatATerminalWouldObeyIsEscaped(t *testing.T) {
 func TestStatusCountsTheMembersThatEtcdReallyHas(t *testing.T) {
 	for peers, want := range map[int]string{0: "3 of 3 members work", 3: "3 of 3 members work", 4: "3 of 4 members are known to work"} {
 		var out bytes.Buffer
-		console.New(&out, false).ManagerStatus(client.Status{Managers: &client.Managers{Etcd: make([]client.EtcdMember, 3), EtcdPeers: make([]string, peers)}})
+		console.New(&out, false).Status(client.Status{Managers: &client.Managers{Etcd: make([]client.EtcdMember, 3), EtcdPeers: make([]string, peers)}})
 		assert.Contains(t, out.String(), want)
 	}
 }

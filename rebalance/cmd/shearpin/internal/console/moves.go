@@ -41,8 +41,8 @@ func (c *Console) Moves() *Moves {
 // width returns the width of the bar, which leaves most of the line for the text.
 func (m *Moves) width() int { return min(max(m.console.columns()/5, narrowestBar), widestBar) }
 
-// fitting describes the progress in at most width characters, and leaves out what matters least.
-func fitting(p rebalance.Progress, width int) string {
+// describeWithin describes the progress in at most width characters, and leaves out what matters least.
+func describeWithin(p rebalance.Progress, width int) string {
 	for _, shorten := range []func(){
 		func() {}, func() { p.Items = rebalance.Amount{Known: rebalance.Uncounted} }, func() { p.Stage = "" }, func() { p.Throttle = nil },
 	} {
@@ -59,8 +59,8 @@ func (m *Moves) Show(p rebalance.Progress) {
 	if m.bar != nil {
 		m.console.mu.Lock()
 		defer m.console.mu.Unlock()
-		width := m.console.columns() - besideBar - m.width()
-		m.bar.Describe(cut(printable.Text(fitting(p, width)), width))
+		width := m.console.columns() - barFrameWidth - m.width()
+		m.bar.Describe(cut(printable.Text(describeWithin(p, width)), width))
 		// The bar disappears when it is full, which must not happen before End.
 		_ = m.bar.Set(min(int(p.Fraction*perMille), perMille-1))
 		return
@@ -160,5 +160,5 @@ func (c *Console) Report(r *rebalance.Report) {
 	for _, cause := range Because(r.Cause) {
 		fmt.Fprintf(&b, "  %s\n", cause)
 	}
-	c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
+	c.write(b.String())
 }

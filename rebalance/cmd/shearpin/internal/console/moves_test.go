@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 )
 
@@ -39,6 +40,7 @@ func TestARebalanceInPlainLines(t *testing.T) {
 	}
 	moves.Show(moving)
 	moves.End()
+	stamp := since.Format("2006-01-02 15:04:05Z07:00")
 	assert.Equal(t, `  0 %  starting
   0 %  orders (1 of 2), moving, 0 of 100 moves, 0 of 5000 documents
  20 %  orders (1 of 2), moving, 20 of 100 moves, 1000 of 5000 documents
@@ -47,7 +49,7 @@ func TestARebalanceInPlainLines(t *testing.T) {
  49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 1m30s left, stopping
  49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 36 days left
  49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 3h8m left, paused
- 49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 3h8m left, no progress since `+since.Format("2006-01-02 15:04:05Z07:00")+` (vb 7: backfill, waiting for n0→n1)
+ 49 %  orders (1 of 2), moving, 49 of 100 moves, 2450 of 5000 documents, about 3h8m left, no progress since `+stamp+` (vb 7: backfill, waiting for n0→n1)
 `, out.String())
 }
 
@@ -79,9 +81,9 @@ func TestAMoveIsShownAsFarAsItIsKnown(t *testing.T) {
 	} {
 		move.Step, move.WaitingFor = c.step, c.waiting
 		var out bytes.Buffer
-		console.New(&out, false).Status(rebalance.Status{Progress: &rebalance.Progress{
+		console.New(&out, false).Status(client.Status{Status: rebalance.Status{Progress: &rebalance.Progress{
 			InFlight: []rebalance.MoveStatus{move}, Stuck: &rebalance.Stuck{Moves: []rebalance.MoveStatus{move}},
-		}})
+		}}})
 		assert.Contains(t, out.String(), "orders vb 59 n0→n4: "+c.want+"\n")
 		assert.Contains(t, out.String(), "(vb 59: "+c.want+")\n")
 	}

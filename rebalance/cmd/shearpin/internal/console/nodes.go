@@ -30,21 +30,15 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 			return text
 		}
 		row := []string{
-			m.Name, m.Addr, nobody(m.Group), string(m.Membership), state(n), figure(memory(n.Memory)), figure(disk(n.Disk)), nobody(n.Version), trouble.Stamp(n.Since),
+			m.Name, m.Addr, orDash(m.Group), string(m.Membership), state(n), figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
 		}
 		if agents {
 			row = append(row, agent(n.Agent))
 		}
 		rows = append(rows, row)
 	}
-	c.narrowed(rows, "ENGINE", "GROUP", "AGENT", "SINCE", "DISK", "ADDRESS", "MEMORY")
-	c.lines(trouble.Texts(trouble.Nodes(statuses)))
-}
-
-func (c *Console) lines(all []string) {
-	for _, line := range all {
-		c.Step(line)
-	}
+	c.fittedTable(rows, "ENGINE", "GROUP", "AGENT", "SINCE", "DISK", "ADDRESS", "MEMORY")
+	c.findings(trouble.Nodes(statuses))
 }
 
 // Removed prints which nodes have left after a rebalance that was meant to empty them. A node may still be needed if the rebalance covered only some
@@ -59,7 +53,7 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 		}
 		if len(left) > 0 {
 			c.Step(fmt.Sprintf("%s stays in the cluster: it still holds data for %s. %s",
-				node, strings.Join(left, ", "), way(rebalance.Remedy(advice.NotEmptied(node)))))
+				node, strings.Join(left, ", "), remedyText(rebalance.Remedy(advice.NotEmptied(node)))))
 			continue
 		}
 		c.Step(node + ": holds no data any more and has left the cluster. Remove it from the configuration too.")
@@ -69,21 +63,21 @@ func (c *Console) Removed(nodes []string, buckets []rebalance.BucketStatus) {
 // Down prints how nodes that are down affect clients, and advice about these nodes or about missing copies.
 func (c *Console) Down(s rebalance.Status) {
 	outages := trouble.Outage(s)
-	c.lines(trouble.Texts(outages))
+	c.findings(outages)
 	for _, remedy := range trouble.Advice(s) {
-		c.Step(way(remedy))
+		c.Step(remedyText(remedy))
 	}
 	for _, outage := range outages {
 		c.list(outage.Details)
 	}
 }
 
-func way(r rebalance.Remedy) string { return advice.Advice(r).String() }
+func remedyText(r rebalance.Remedy) string { return advice.Advice(r).String() }
 
 // state returns a node's state in a word or two, such as "up" or "down: refused".
 func state(n rebalance.NodeStatus) string {
 	if n.Problem == "" {
-		return nobody(string(n.State))
+		return orDash(string(n.State))
 	}
 	return fmt.Sprintf("%s, %s", n.State, strings.ReplaceAll(string(n.Problem), "_", " "))
 }
@@ -114,22 +108,4 @@ func disk(d rebalance.NodeDisk) string {
 		return "-"
 	}
 	return size(d.Used)
-}
-
-// alike returns the problems of a bucket, with one line for all held vbuckets that have the same cause.
-func alike(problems []string, held []rebalance.HeldVBucket) (lines []string) {
-	byReason, vbs := map[string]rebalance.HeldVBucket{}, map[string][]string{}
-	for _, h := range held {
-		byReason[h.Reason], vbs[h.Cause] = h, append(vbs[h.Cause], fmt.Sprint(h.VB))
-	}
-	for _, problem := range problems {
-		h := byReason[problem]
-		switch which := vbs[h.Cause]; {
-		case h.Cause == "" || len(which) == 1:
-			lines = append(lines, problem)
-		case which[0] == fmt.Sprint(h.VB):
-			lines = append(lines, fmt.Sprintf("%d vbuckets are left alone: %s (vb %s)", len(which), h.Cause, trouble.FirstOf(which)))
-		}
-	}
-	return lines
 }

@@ -43,7 +43,7 @@ func TestStatusSaysWhatIsWrong(t *testing.T) {
 	}
 	s.Buckets[0].Held = append(s.Buckets[0].Held, rebalance.HeldVBucket{VB: 17, Kind: rebalance.HeldLost, Reason: "vb 17 has no copy"})
 	var out strings.Builder
-	New(&out, false).Status(s)
+	New(&out, false).Status(client.Status{Status: s})
 	assert.Equal(t, `State    idle
 Cluster  
 NODE  ADDRESS  GROUP  MEMBERSHIP   STATE            MEMORY          DISK               ENGINE  SINCE
@@ -60,12 +60,12 @@ no backup has been made yet
 }
 
 // The line about the agent says all there is to say about a node whose engine works.
-func TestAnAgentThatIsAwayIsReportedOnce(t *testing.T) {
+func TestAnUnreachableAgentIsReportedOnce(t *testing.T) {
 	var out strings.Builder
-	New(&out, false).Status(rebalance.Status{Nodes: []rebalance.NodeStatus{{
+	New(&out, false).Status(client.Status{Status: rebalance.Status{Nodes: []rebalance.NodeStatus{{
 		Node: "n1", State: rebalance.NodeUp, Problem: rebalance.NodeNoAgent, Reason: "its agent does not answer",
 		Agent: &rebalance.NodeAgent{State: rebalance.AgentConnecting, Reason: "connection refused"},
-	}}})
+	}}}})
 	assert.Contains(t, out.String(), "the agent of n1 does not answer; if it is not running, nothing is replicated to that node: connection refused\n")
 	assert.NotContains(t, out.String(), "n1 is up:")
 }
@@ -90,7 +90,6 @@ func TestStatusSaysWhatToDoAboutNodesThatAreDown(t *testing.T) {
 		"Start n1\nMake replicas active:  shearpin failover n3\n", out.String())
 }
 
-// A rebalance of some buckets does not empty a node. Whoever is told that it did switches the node off.
 func TestAdviceToRebalanceNamesWhyAnEngineRefusedABucket(t *testing.T) {
 	refused := &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: "the files are too new"}
 	var out strings.Builder
@@ -101,6 +100,7 @@ func TestAdviceToRebalanceNamesWhyAnEngineRefusedABucket(t *testing.T) {
 	assert.Regexp(t, `\AFirst fix why an engine refused to load a bucket, or the rebalance will fail again: the files are too new\nRebuild .* shearpin rebalance\n\z`, out.String())
 }
 
+// A rebalance of some buckets does not empty a node. An operator who believes that it did may switch the node off.
 func TestANodeThatHasDataOfOtherBucketsHasNotLeft(t *testing.T) {
 	var out strings.Builder
 	New(&out, false).Removed([]string{"n1", "n2"}, []rebalance.BucketStatus{
@@ -126,8 +126,8 @@ func TestVBucketsWithTheSameProblemAreOneLine(t *testing.T) {
 	}
 	assert.Equal(t, []string{
 		"query failed", "2 vbuckets are left alone: no answer from n2 (vb 0, 7)", "vb 3 is left alone: no answer from n1", "vb 8 is special", "so is vb 9",
-	}, alike(problems, held))
-	assert.Equal(t, problems, alike(problems, nil), "a manager of the last release sends only the texts")
+	}, groupByCause(problems, held))
+	assert.Equal(t, problems, groupByCause(problems, nil), "a manager of the last release sends only the texts")
 }
 
 // A line that is longer than the terminal cannot be redrawn: each update would leave one behind.
@@ -169,7 +169,7 @@ func TestNodesWithTheSameTroubleAreOneLine(t *testing.T) {
 		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: node, Agent: &rebalance.NodeAgent{State: rebalance.AgentRefused, Reason: taken(node)}})
 	}
 	var out strings.Builder
-	New(&out, false).ManagerStatus(s)
+	New(&out, false).Status(s)
 	assert.Contains(t, out.String(), "\nnode n6 belongs to another cluster: remove it there; the same for n7\n")
 	assert.Contains(t, out.String(), `
 node n1 belongs to another cluster: remove it there; the same for n2 and n3
@@ -192,11 +192,11 @@ func TestTheStatusOfALargeClusterFitsATerminal(t *testing.T) {
 		s.Buckets = append(s.Buckets, rebalance.BucketStatus{Name: fmt.Sprint("b", i), Map: rebalance.MapSummary{Nodes: copies, NotDurable: 26}})
 	}
 	var out strings.Builder
-	New(&out, true).Status(s)
+	New(&out, true).Status(client.Status{Status: s})
 	assert.Regexp(t, `(?s)With kv33.*  520 vbuckets cannot accept durable writes.*\nNODE[^\n]*\nkv33 [^\n]*was 1(.0)? GiB`, out.String())
 	lines := strings.Split(out.String(), "\n")
 	assert.Less(t, len(lines), 40+20+10+1)
 	for _, line := range lines {
-		assert.LessOrEqual(t, len([]rune(line)), usualColumns, line)
+		assert.LessOrEqual(t, len([]rune(line)), defaultColumns, line)
 	}
 }

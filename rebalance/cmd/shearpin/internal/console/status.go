@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -12,14 +13,14 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
-// Status prints what the manager is doing and the state of its buckets.
-func (c *Console) Status(s rebalance.Status) { c.status(s, nil) }
-
-func (c *Console) status(s rebalance.Status, managers *client.Managers) {
+// Status prints what the manager is doing, the state of its nodes and buckets, and any problems with its configuration.
+func (c *Console) Status(whole client.Status) {
+	s, managers := whole.Status, whole.Managers
 	c.table(func(w io.Writer) {
 		if s.Maintenance != nil {
 			fmt.Fprintf(w, "Maintenance\t%s\n", trouble.Maintenance(*s.Maintenance))
@@ -36,7 +37,7 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 				fmt.Fprintf(w, "\t%s\n", askedFor(s.Origin.Who, s.Origin.Reason))
 			}
 			for _, m := range p.InFlight {
-				fmt.Fprintf(w, "  moves\t%s vb %d %s→%s: %s\n", m.Bucket, m.VB, nobody(m.From), m.To, stepOf(m))
+				fmt.Fprintf(w, "  moves\t%s vb %d %s→%s: %s\n", m.Bucket, m.VB, orDash(m.From), m.To, stepOf(m))
 			}
 		}
 		if r := s.LastReport; r != nil {
@@ -47,23 +48,27 @@ func (c *Console) status(s rebalance.Status, managers *client.Managers) {
 		}
 	})
 	c.Down(s)
-	c.lines(trouble.Texts(trouble.Healing(s)))
-	c.lines(trouble.Texts(trouble.Managers(managers)))
+	c.findings(trouble.AutoFailoverActivity(s))
+	c.findings(trouble.Managers(managers))
 	for _, a := range trouble.ManagerAdvice(managers, s.Members) {
 		c.Step(a.String())
 	}
 	c.Nodes(s.Members, s.Nodes)
-	c.lines(trouble.Texts(trouble.Warnings(s.Warnings)))
-	c.lines(trouble.Texts(trouble.Contested(s.Contested)))
-	c.lines(trouble.Texts(trouble.UsersBehind(s.UsersBehind)))
-	c.buckets(s)
-	c.lines(trouble.Texts(trouble.Restoring(s.Restoring)))
-	c.lines(trouble.Texts(trouble.Backups(s.Buckets, time.Now())))
-	c.lines(trouble.Texts(trouble.Erasing(s.Erasing)))
-	c.lines(trouble.Texts(trouble.Saved(s.Saved)))
+	c.findings(trouble.Warnings(s.Warnings))
+	c.findings(trouble.Contested(s.Contested))
+	c.findings(trouble.UsersBehind(s.UsersBehind))
+	c.Buckets(s)
+	c.findings(trouble.Restoring(s.Restoring))
+	c.findings(trouble.Backups(s.Buckets, time.Now()))
+	c.findings(trouble.Erasing(s.Erasing))
+	c.findings(trouble.Saved(s.Saved))
 	c.Incidents(s.Incidents[:min(len(s.Incidents), 1)])
 	if more := len(s.Incidents) - 1; more > 0 {
 		c.Step(fmt.Sprintf("the reports list %s", trouble.Count(more, "more incident")))
+	}
+	for _, finding := range trouble.Configuration(whole) {
+		c.Step(finding.Text)
+		c.list(finding.Details)
 	}
 }
 
@@ -76,7 +81,7 @@ func managerRows(w io.Writer, m *client.Managers) {
 		standbys = append(standbys, standby.Name)
 	}
 	failing := len(slices.DeleteFunc(slices.Clone(m.Etcd), func(e client.EtcdMember) bool { return e.Problem == "" }))
-	fmt.Fprintf(w, "Leader\t%s\nStandbys\t%s\n", m.Leader.Name, nobody(strings.Join(standbys, ", ")))
+	fmt.Fprintf(w, "Leader\t%s\nStandbys\t%s\n", m.Leader.Name, orDash(strings.Join(standbys, ", ")))
 	if len(m.Etcd) == 0 {
 		fmt.Fprintln(w, "etcd\tnot checked yet")
 		return
@@ -88,12 +93,8 @@ func managerRows(w io.Writer, m *client.Managers) {
 	fmt.Fprintf(w, "etcd\t%d of %d members %s\n", min(len(m.Etcd)-failing, members), members, verb)
 }
 
-// Buckets prints buckets and their problems, without regard to nodes.
-func (c *Console) Buckets(buckets []rebalance.BucketStatus) {
-	c.buckets(rebalance.Status{Buckets: buckets})
-}
-
-func (c *Console) buckets(s rebalance.Status) {
+// Buckets prints the buckets of a status, and their problems.
+func (c *Console) Buckets(s rebalance.Status) {
 	rows := [][]string{{"BUCKET", "VBUCKETS", "REPLICAS", "QUOTA", "WITHOUT ACTIVE", "TOO FEW REPLICAS", "TO MOVE", "ACTIVE+REPLICA BY NODE"}}
 	for _, b := range s.Buckets {
 		moving := strconv.Itoa(b.Map.Moving)
@@ -120,11 +121,11 @@ func (c *Console) buckets(s rebalance.Status) {
 			rows[i+1] = slices.Insert(rows[i+1], afterQuota, cmp.Or(b.Backend, string(b.Kind)))
 		}
 	}
-	c.narrowed(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")
+	c.fittedTable(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")
 	for _, b := range s.Buckets {
 		c.Limits(b.Name, b.Limits)
 	}
-	c.lines(trouble.Texts(trouble.Buckets(s, trouble.Bucket)))
+	c.findings(trouble.Buckets(s, trouble.Bucket))
 }
 
 // namedNodes is the largest number of nodes for which a bucket's copies are listed node by node.
@@ -142,4 +143,98 @@ func copies(nodes map[string]rebalance.CopyCount) string {
 		return strings.Join(each, ", ")
 	}
 	return fmt.Sprintf("%d nodes, %d+%d to %d+%d", len(nodes), slices.Min(actives), slices.Min(replicas), slices.Max(actives), slices.Max(replicas))
+}
+
+// Limits prints what a bucket can't do.
+func (c *Console) Limits(bucket string, limits []string) {
+	for _, limit := range limits {
+		c.Step(fmt.Sprintf("%s: %s", bucket, limit))
+	}
+}
+
+// Event prints one event on a line.
+func (c *Console) Event(e rebalance.LoggedEvent) {
+	text, err := json.Marshal(e)
+	var fields map[string]any
+	if err == nil {
+		err = json.Unmarshal(text, &fields)
+	}
+	if err != nil {
+		c.Step(fmt.Sprintf("event %d: %v", e.Seq, err))
+		return
+	}
+	var b strings.Builder
+	fmt.Fprintf(&b, "%6d %s %s", e.Seq, e.At.Local().Format("2006-01-02 15:04:05.000000Z07:00"), e.Type)
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		if name != "seq" && name != "ts" && name != "type" {
+			fmt.Fprintf(&b, " %s=%s", name, quoteIfNeeded(fmt.Sprint(fields[name])))
+		}
+	}
+	c.Step(b.String())
+}
+
+// Tree prints the processes, each below its supervisor.
+func (c *Console) Tree(root client.Process) {
+	c.table(func(w io.Writer) {
+		fmt.Fprint(w, "PROCESS\tSTATE\tSINCE\tRESTARTS\tMAILBOX\tLAST EXIT\n")
+		process(w, root, "")
+		for _, agent := range root.Agents {
+			process(w, agent, "")
+		}
+	})
+}
+
+func process(w io.Writer, p client.Process, indent string) {
+	name, last := cmp.Or(p.ID, p.Kind+" "+p.PID), cmp.Or(p.Error, p.LastExit)
+	fmt.Fprintf(w, "%s%s\t%s\t%s\t%d\t%d\t%s\n", indent, name, p.State, trouble.Stamp(p.Since), p.Restarts, p.Mailbox, last)
+	for _, child := range p.Children {
+		process(w, child, indent+"  ")
+	}
+}
+
+// ManagerBuckets prints the buckets, and those that do not exist yet.
+func (c *Console) ManagerBuckets(s client.Status) {
+	c.Buckets(s.Status)
+	for _, outage := range trouble.Outage(s.Status) {
+		c.lines(outage.Details)
+	}
+	for _, b := range s.Configuration.Missing {
+		c.Step(b.String())
+	}
+}
+
+// Reloaded prints the result of reloading the configuration.
+func (c *Console) Reloaded(r client.Reloaded) {
+	if len(r.Changed) > 0 {
+		c.Step("changed: " + strings.Join(r.Changed, ", "))
+	}
+	if len(r.Restart) > 0 {
+		c.Step("needs a restart: " + strings.Join(r.Restart, ", "))
+	}
+	if len(r.Changed)+len(r.Restart)+len(r.Errors) == 0 {
+		c.Step("nothing has changed in the file; passwords, tokens and certificates were read again")
+	}
+	if len(r.Errors) > 0 {
+		c.Step("not applied:")
+		c.list(r.Errors)
+	}
+}
+
+// Maintenance prints the maintenance window, or that none is open.
+func (c *Console) Maintenance(m client.Maintenance) {
+	if m.Maintenance == nil {
+		c.Step("no maintenance")
+		return
+	}
+	c.Step("maintenance " + trouble.Maintenance(*m.Maintenance))
+}
+
+// Users prints the accounts of applications, and the nodes that lack the latest change.
+func (c *Console) Users(users cluster.Users) {
+	rows := [][]string{{"USER", "PASSWORDS", "ROLES"}}
+	for _, u := range users.Users {
+		rows = append(rows, []string{u.Name, map[bool]string{false: "1", true: "2"}[u.Rotating], strings.Trim(fmt.Sprint(u.Roles), "[]")})
+	}
+	c.fittedTable(rows)
+	c.findings(trouble.UsersBehind(users.Behind))
 }

@@ -58,8 +58,8 @@ func (c *Cluster) pairs(h Host) []string {
 }
 
 // trusted returns the source of a machine's CA file, relative to the private folder. It returns the path in usual unless the CAs are being replaced.
-func trusted(kept, file, usual string) string {
-	if exists(kept, replacement) {
+func trusted(privateDir, file, usual string) string {
+	if exists(privateDir, replacement) {
 		return filepath.Join(bothCAs, file)
 	}
 	return usual
@@ -80,27 +80,27 @@ func AwaitsSwitch(dir string) bool { return exists(dir, private, nextCAs) }
 // CheckReplacement fails if the CAs or secrets are being replaced, and the next script would give a machine mismatched files. Call it after
 // changing the hosts, and before [Cluster.Write].
 func (c *Cluster) CheckReplacement(dir string, renew bool) error {
-	kept := filepath.Join(dir, private)
+	privateDir := filepath.Join(dir, private)
 	switch {
-	case len(c.added) > 0 && exists(kept, nextSecrets): // the engines may no longer accept the password that a new host would get
+	case len(c.added) > 0 && exists(privateDir, nextSecrets): // the engines may no longer accept the password that a new host would get
 		return errors.New("the secrets are being replaced: run machines replace-secrets to its end before you add a machine")
 	case !Replacing(dir):
 		return nil
 	case renew:
 		return errors.New("the CAs are being replaced, which renews all certificates: finish that first")
-	case c.Managers > 1 && !exists(kept, newCAs, "etcd-ca.pem"):
+	case c.Managers > 1 && !exists(privateDir, newCAs, "etcd-ca.pem"):
 		return errors.New("the CA is being replaced: finish that before you add managers")
-	case exists(kept, nextCAs):
+	case exists(privateDir, nextCAs):
 		return nil
 	}
-	left, err := os.ReadFile(filepath.Join(kept, switched))
+	left, err := os.ReadFile(filepath.Join(privateDir, switched))
 	if errors.Is(err, fs.ErrNotExist) {
 		return errors.New("the machines are switching to new CAs: run machines replace-ca switch to its end first. --without leaves out a machine that is down")
 	} else if err != nil {
 		return err
 	}
 	for _, h := range c.managers() {
-		key, err := agentKey(kept, h.Name)
+		key, err := agentKey(privateDir, h.Name)
 		leaves := c.unfinished && slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Key == key })
 		if err == nil && !leaves && strings.Contains(string(left), key) { // a new host has no key yet
 			return fmt.Errorf("%s has not switched to the new CAs: retire it, or repeat machines replace-ca trust and switch", h.Name)
@@ -110,19 +110,19 @@ func (c *Cluster) CheckReplacement(dir string, renew bool) error {
 }
 
 // agentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor with the same name.
-func agentKey(kept, name string) (string, error) {
-	key, err := os.ReadFile(filepath.Join(kept, "agent-"+name+".key"))
+func agentKey(privateDir, name string) (string, error) {
+	key, err := os.ReadFile(filepath.Join(privateDir, "agent-"+name+".key"))
 	return fmt.Sprintf("%x", sha256.Sum256(key)), err
 }
 
 // Trust creates new CAs, unless an earlier call did, and adds them to the files that machines and clients trust.
 func (c *Cluster) Trust(dir string) error {
-	kept := filepath.Join(dir, private)
+	privateDir := filepath.Join(dir, private)
 	if err := c.restoreSecrets(dir); err != nil {
 		return err
 	}
-	if !exists(kept, description) {
-		if err := write(filepath.Join(kept, rebuilt), nil, 0o600); err != nil {
+	if !exists(privateDir, description) {
+		if err := write(filepath.Join(privateDir, rebuilt), nil, 0o600); err != nil {
 			return err
 		}
 	}
@@ -132,7 +132,7 @@ func (c *Cluster) Trust(dir string) error {
 		}
 	}
 	for _, a := range c.authorities() {
-		both, err := os.ReadFile(filepath.Join(kept, bothCAs, a.file))
+		both, err := os.ReadFile(filepath.Join(privateDir, bothCAs, a.file))
 		if err != nil {
 			return err
 		}
@@ -142,11 +142,11 @@ func (c *Cluster) Trust(dir string) error {
 			}
 		}
 	}
-	return errors.Join(WriteAccess(dir), c.store(kept))
+	return errors.Join(WriteAccess(dir), c.store(privateDir))
 }
 
 // folders names the folders that have copies of CAs and secrets.
-func (c *Cluster) folders() []string { return append(names(c.Hosts), prometheusFolder, accessFolder) }
+func (c *Cluster) folders() []string { return append(Names(c.Hosts), prometheusFolder, accessFolder) }
 
 // copies returns the paths of the files with this name in [Cluster.folders].
 func (c *Cluster) copies(dir, name string) (paths []string) {
@@ -160,8 +160,8 @@ func (c *Cluster) copies(dir, name string) (paths []string) {
 
 // makeAuthorities creates the [replacement] folder atomically, with the new CAs in it.
 func (c *Cluster) makeAuthorities(dir string) error {
-	kept := filepath.Join(dir, private)
-	draft := filepath.Join(kept, replacement+".new")
+	privateDir := filepath.Join(dir, private)
+	draft := filepath.Join(privateDir, replacement+".new")
 	err := errors.Join(os.RemoveAll(draft), atomicfile.MkdirAll(filepath.Join(draft, bothCAs), 0o700), atomicfile.MkdirAll(filepath.Join(draft, newCAs), 0o700))
 	if err != nil {
 		return err
@@ -184,7 +184,7 @@ func (c *Cluster) makeAuthorities(dir string) error {
 			return err
 		}
 	}
-	if err := atomicfile.Rename(filepath.Join(draft, replacement), filepath.Join(kept, replacement)); err != nil {
+	if err := atomicfile.Rename(filepath.Join(draft, replacement), filepath.Join(privateDir, replacement)); err != nil {
 		return err
 	}
 	return os.Remove(draft)
@@ -240,9 +240,9 @@ func (c *Cluster) Switch(dir string, out []Host) (outKeys []string, err error) {
 
 // install deletes the old CAs and all that they have issued, and copies in the new CAs. It removes nextCAs last, so that it can be repeated.
 func (c *Cluster) install(dir string) error {
-	kept := filepath.Join(dir, private)
+	privateDir := filepath.Join(dir, private)
 	for _, a := range c.authorities() {
-		folder := filepath.Join(kept, a.folder)
+		folder := filepath.Join(privateDir, a.folder)
 		if err := atomicfile.MkdirAll(folder, 0o700); err != nil {
 			return err
 		}
@@ -253,7 +253,7 @@ func (c *Cluster) install(dir string) error {
 			}
 		}
 		for _, name := range []string{"ca.key", "ca.pem"} {
-			err = errors.Join(err, copyFile(filepath.Join(kept, nextCAs, a.folder, name), filepath.Join(folder, name), 0o600))
+			err = errors.Join(err, copyFile(filepath.Join(privateDir, nextCAs, a.folder, name), filepath.Join(folder, name), 0o600))
 		}
 		if err != nil {
 			return err
@@ -270,8 +270,8 @@ func (c *Cluster) install(dir string) error {
 			return err
 		}
 	}
-	installed := filepath.Join(kept, nextCAs+".old")
-	if err := atomicfile.Rename(filepath.Join(kept, nextCAs), installed); err != nil {
+	installed := filepath.Join(privateDir, nextCAs+".old")
+	if err := atomicfile.Rename(filepath.Join(privateDir, nextCAs), installed); err != nil {
 		return err
 	}
 	return os.RemoveAll(installed)

@@ -10,8 +10,8 @@ import (
 // Without splits the hosts into those named in leftOut, which a plan skips, and the rest.
 func (c *Cluster) Without(leftOut []string) (out, rest []Host, err error) {
 	for _, name := range leftOut {
-		if !slices.Contains(names(c.Hosts), name) {
-			return nil, nil, fmt.Errorf("cannot leave out %q: the hosts are %s", name, strings.Join(names(c.Hosts), ", "))
+		if !slices.Contains(Names(c.Hosts), name) {
+			return nil, nil, fmt.Errorf("cannot leave out %q: the hosts are %s", name, strings.Join(Names(c.Hosts), ", "))
 		}
 	}
 	rest = slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return slices.Contains(leftOut, h.Name) })
@@ -115,7 +115,7 @@ func (c *Cluster) requireTrust(p *Plan, dir, reason string, hosts []Host) {
 
 // requireNodes stops the plan if the cluster has a node that the plan doesn't know, and would lock out.
 func (c *Cluster) requireNodes(p *Plan) {
-	p.check("Check that the folder has all nodes", onManager("require_nodes", strings.Join(names(c.Hosts), " ")))
+	p.check("Check that the folder has all nodes", onManager("require_nodes", strings.Join(Names(c.Hosts), " ")))
 }
 
 // replaceCAs installs the files with the CAs. It marks units for a restart, and also etcd, which only reads its CAs when it starts.
@@ -126,22 +126,19 @@ func (c *Cluster) replaceCAs(h Host, units ...string) Command {
 	return on(h, `replace "`+strings.Join(units, " ")+`"`, c.caFiles(h))
 }
 
-// restartEtcd restarts one member at a time. With careful, it first waits for all other members to be healthy, except those in out.
-func (c *Cluster) restartEtcd(p *Plan, out, managers []Host, careful bool) {
+// restartEtcd restarts one member at a time. With awaitOthers, it first waits for all other members to be healthy, except those in out.
+func (c *Cluster) restartEtcd(p *Plan, out, managers []Host, awaitOthers bool) {
 	if c.Managers == 1 {
 		return
 	}
-	await := []string{"await_etcd"}
-	for _, h := range c.managersAmong(out) {
-		await = append(await, h.peerURL())
-	}
+	await := append([]string{"await_etcd"}, texts(c.managersAmong(out), Host.peerURL)...)
 	for _, h := range managers {
-		if careful {
+		if awaitOthers {
 			p.add("Wait for the members of etcd other than "+h.Name, on(h, append(await, h.peerURL())...))
 		}
 		p.add("Restart etcd on "+h.Name, on(h, "restart_outdated shearpin-etcd"))
 	}
-	if careful {
+	if awaitOthers {
 		p.add("Wait for the members of etcd", on(managers[0], await...))
 	}
 }
@@ -163,9 +160,5 @@ func (c *Cluster) caFiles(h Host) string {
 }
 
 func (c *Cluster) keyFiles(h Host) string {
-	var files []string
-	for _, name := range c.pairs(h) {
-		files = append(files, name+".key", name+".pem")
-	}
-	return strings.Join(files, " ")
+	return strings.Join(texts(c.pairs(h), func(name string) string { return name + ".key " + name + ".pem" }), " ")
 }

@@ -2,7 +2,6 @@ package layout
 
 import (
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
 // Change is the work that a script must do to make the machines match cluster.json. If the cluster is altered again before the script has finished,
@@ -72,12 +72,7 @@ func unfinished(command string) error {
 
 // changeCommand returns the command line that asks for all of the change.
 func (c *Cluster) changeCommand() string {
-	var leaving []string
-	for _, l := range c.Change.Leaving {
-		if !slices.Contains(leaving, l.Name) {
-			leaving = append(leaving, l.Name)
-		}
-	}
+	leaving := lists.Union(texts(c.Change.Leaving, Leaving.name))
 	joining := arguments(c.named(c.Change.Joining))
 	switch {
 	case c.Change.Recovery != nil:
@@ -92,9 +87,9 @@ func (c *Cluster) changeCommand() string {
 	return commandLine("add", joining...)
 }
 
-// checkAsked refuses a request that would also carry out a recovery or a retirement that it doesn't ask for. The exception is a request that retires a
+// checkIntent refuses a request that would also carry out a recovery or a retirement that it doesn't ask for. The exception is a request that retires a
 // machine whose failure keeps that change from finishing: one that was joining, or one that the plan then finds to be down.
-func (c *Cluster) checkAsked(retire []string, repeats bool) error {
+func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
 	}
@@ -116,7 +111,7 @@ func (c *Cluster) checkAsked(retire []string, repeats bool) error {
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
 	repeats := !grows && c.repeats(retire, hosts, managers)
-	if err := c.checkAsked(retire, repeats); err != nil {
+	if err := c.checkIntent(retire, repeats); err != nil {
 		return false, err
 	}
 	c.resumes = c.unfinished
@@ -138,7 +133,7 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	} else {
 		c.Change = &Change{}
 	}
-	change, before := c.Change, names(c.managers())
+	change, before := c.Change, Names(c.managers())
 	change.ID, change.IntoEtcd = rand.Text(), change.IntoEtcd || grows
 	c.Format, c.Managers, c.unfinished = format, max(c.Managers, managers), true
 	for _, name := range retire {
@@ -146,7 +141,7 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 			return false, err
 		}
 	}
-	staying := slices.DeleteFunc(slices.Clone(before), func(name string) bool { return slices.Contains(retire, name) })
+	staying := lists.Exclude(before, retire...)
 	if len(before)-len(staying) > 1 && !c.recovering {
 		return false, fmt.Errorf("retire one manager's machine at a time, so that etcd keeps its quorum. %s", advice.MajorityLost(retire...))
 	}
@@ -155,9 +150,9 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	if err != nil {
 		return false, err
 	}
-	change.Joining = append(change.Joining, names(added)...)
+	change.Joining = append(change.Joining, Names(added)...)
 	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others]) // new hosts are the first to get a manager
-	change.Promoted = append(change.Promoted, names(c.managers())[len(staying):]...)
+	change.Promoted = append(change.Promoted, Names(c.managers())[len(staying):]...)
 	return true, c.checkChange(grows)
 }
 
@@ -167,36 +162,32 @@ func (c *Cluster) repeats(retire []string, hosts []Host, managers int) bool {
 		return false
 	}
 	for _, name := range retire {
-		reused := slices.Contains(names(c.Hosts), name)
-		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) || reused && (!c.unfinished || !slices.Contains(names(hosts), name)) {
+		reused := slices.Contains(Names(c.Hosts), name)
+		if !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) || reused && (!c.unfinished || !slices.Contains(Names(hosts), name)) {
 			return false
 		}
 	}
 	return !slices.ContainsFunc(hosts, c.lacks)
 }
 
-// lacks reports whether the cluster has no host with this name and address.
-func (c *Cluster) lacks(h Host) bool {
-	return !slices.ContainsFunc(c.Hosts, func(known Host) bool {
-		return known.Name == h.Name && known.Address == h.Address && known.Group == h.Group
-	})
-}
+// lacks reports whether the cluster has no host with this name, address and group.
+func (c *Cluster) lacks(h Host) bool { return !slices.Contains(c.Hosts, h) }
 
 func (c *Cluster) retire(dir, name string, manager bool) error {
-	i := slices.Index(names(c.Hosts), name)
+	i := slices.Index(Names(c.Hosts), name)
 	if i < 0 {
 		if slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Name == name }) {
 			return nil
 		}
-		return fmt.Errorf("cannot retire %q: the hosts are %s", name, strings.Join(names(c.Hosts), ", "))
+		return fmt.Errorf("cannot retire %q: the hosts are %s", name, strings.Join(Names(c.Hosts), ", "))
 	}
-	key, err := os.ReadFile(filepath.Join(dir, private, "agent-"+name+".key"))
+	key, err := agentKey(filepath.Join(dir, private), name)
 	if err != nil {
 		return err
 	}
-	is := func(other string) bool { return other == name }
-	c.Change.Leaving = append(c.Change.Leaving, Leaving{Name: name, Address: c.Hosts[i].Address, Manager: manager, Key: fmt.Sprintf("%x", sha256.Sum256(key))})
-	c.Change.Joining, c.Change.Promoted = slices.DeleteFunc(c.Change.Joining, is), slices.DeleteFunc(c.Change.Promoted, is)
+	retires := func(other string) bool { return other == name }
+	c.Change.Leaving = append(c.Change.Leaving, Leaving{Name: name, Address: c.Hosts[i].Address, Manager: manager, Key: key})
+	c.Change.Joining, c.Change.Promoted = slices.DeleteFunc(c.Change.Joining, retires), slices.DeleteFunc(c.Change.Promoted, retires)
 	c.Hosts = slices.Delete(c.Hosts, i, i+1)
 	delete(c.Addresses, name)
 	return nil
@@ -233,19 +224,7 @@ func (ch *Change) changesManagers() bool {
 
 // nodes returns the names of the nodes that leave or join.
 func (ch *Change) nodes() []string {
-	all := slices.Clone(ch.Joining)
-	for _, l := range ch.Leaving {
-		all = append(all, l.Name)
-	}
-	slices.Sort(all)
-	return slices.Compact(all)
-}
-
-func names(hosts []Host) (all []string) {
-	for _, h := range hosts {
-		all = append(all, h.Name)
-	}
-	return all
+	return slices.Sorted(slices.Values(lists.Union(ch.Joining, texts(ch.Leaving, Leaving.name))))
 }
 
 // clearRetired removes the keys and folders of retired hosts, so that a successor with the same name gets new keys. It stores cluster.json before
@@ -254,23 +233,23 @@ func (c *Cluster) clearRetired(dir string) error {
 	if c.Change == nil {
 		return nil
 	}
-	kept := filepath.Join(dir, private)
+	privateDir := filepath.Join(dir, private)
 	for i, l := range c.Change.Leaving {
 		if l.Cleared {
 			continue
 		}
-		if err := errors.Join(c.store(kept), atomicfile.MkdirAll(filepath.Join(kept, retired), 0o700)); err != nil {
+		if err := errors.Join(c.store(privateDir), atomicfile.MkdirAll(filepath.Join(privateDir, retired), 0o700)); err != nil {
 			return err
 		}
-		errs := []error{atomicfile.Rename(filepath.Join(dir, l.Name), filepath.Join(kept, retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
+		errs := []error{atomicfile.Rename(filepath.Join(dir, l.Name), filepath.Join(privateDir, retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
 		for _, kind := range []string{"agent-", "engine-", "manager-", "etcd/etcd-"} {
-			errs = append(errs, os.Remove(filepath.Join(kept, kind+l.Name+".pem")), os.Remove(filepath.Join(kept, kind+l.Name+".key")))
+			errs = append(errs, os.Remove(filepath.Join(privateDir, kind+l.Name+".pem")), os.Remove(filepath.Join(privateDir, kind+l.Name+".key")))
 		}
 		if err := errors.Join(slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, fs.ErrNotExist) })...); err != nil {
 			return err
 		}
 		c.Change.Leaving[i].Cleared = true
-		if err := c.store(kept); err != nil {
+		if err := c.store(privateDir); err != nil {
 			return err
 		}
 	}

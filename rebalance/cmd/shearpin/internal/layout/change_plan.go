@@ -16,7 +16,7 @@ func (c *Cluster) ChangePlan(dir string) *Plan {
 	if len(c.stayingManagers()) > 0 {
 		c.moveTimers(p)
 	}
-	c.makeWay(p, dir)
+	c.removeReplaced(p, dir)
 	for _, h := range arriving {
 		p.add("Start the engine and the agent of "+h.Name, withFiles(dir, h, "install_files; start shearpin-engine shearpin-agent"))
 	}
@@ -106,8 +106,8 @@ func (c *Cluster) checks(p *Plan, dir string, arriving []Host) {
 	}
 }
 
-// makeWay removes the retired hosts whose name or address is reused. The steps are skipped once the successor has its files, or they would remove it.
-func (c *Cluster) makeWay(p *Plan, dir string) {
+// removeReplaced removes the retired hosts whose name or address is reused. The steps are skipped once the successor has its files, or they would remove it.
+func (c *Cluster) removeReplaced(p *Plan, dir string) {
 	var later Plan
 	for _, l := range c.Change.Leaving {
 		var pending []Condition
@@ -136,6 +136,8 @@ func (c *Cluster) makeWay(p *Plan, dir string) {
 	p.Steps = append(p.Steps, later.Steps...)
 }
 
+func (l Leaving) name() string { return l.Name }
+
 func (l Leaving) host() Host { return Host{Name: l.Name, Address: l.Address} }
 
 // stillThere is true if the retired host is up, and no successor has taken its address.
@@ -143,7 +145,7 @@ func (l Leaving) stillThere() []Condition {
 	return []Condition{{locally("up_or_gone", l.Address), "it is up"}, {on(l.host(), "has_key", l.Key), "still has the old " + l.Name}}
 }
 
-// isThere is like stillThere, but says nothing.
+// isThere is like stillThere, but prints nothing, and isn't shown in the plan.
 func (l Leaving) isThere() []Condition {
 	return []Condition{{Command: locally("is_up", l.Address)}, {Command: on(l.host(), "has_key", l.Key)}}
 }
@@ -152,20 +154,20 @@ func (p *Plan) clearMachine(l Leaving) {
 	p.add("Stop the services on "+l.Address+" and set its files aside", on(l.host(), "clear_machine", l.Address), l.stillThere()...)
 }
 
-// losesManagers returns the retired hosts that had a manager, and so may have had backup timers. It returns none once the change is finished.
-func (c *Cluster) losesManagers() []Leaving {
+// retiredManagers returns the retired hosts that had a manager, and so may have had backup timers. It returns none once the change is finished.
+func (c *Cluster) retiredManagers() []Leaving {
 	return slices.DeleteFunc(slices.Clone(c.Change.Leaving), func(l Leaving) bool { return !l.Manager || !c.unfinished })
 }
 
 // moveTimers gives the backup timers of retired hosts to the first manager. A machine that is gone can't be asked, so it is assumed to have had the
 // timer if the cluster has been backed up, but no other machine has one.
 func (c *Cluster) moveTimers(p *Plan) {
-	heir := c.Hosts[0]
+	first := c.Hosts[0]
 	var asked []string
-	for _, l := range c.losesManagers() {
+	for _, l := range c.retiredManagers() {
 		there := l.isThere()
-		take := on(heir, "take_timers").reading(on(l.host(), "pack_timers"))
-		p.add("Move the backup timer of the old "+l.Name+" to "+heir.Name, locally(take.shell()+";", on(l.host(), "stop $(timers)").shell()),
+		take := on(first, "take_timers").reading(on(l.host(), "pack_timers"))
+		p.add("Move the backup timer of the old "+l.Name+" to "+first.Name, locally(take.shell()+";", on(l.host(), "stop $(timers)").shell()),
 			append(there, Condition{on(l.host(), "has_timers"), "it has one"})...)
 		asked = append(asked, allTrue(there))
 	}
@@ -174,16 +176,16 @@ func (c *Cluster) moveTimers(p *Plan) {
 	}
 	conditions := []Condition{{locally("! {", strings.Join(asked, " && ")+"; }"), "an old machine is gone"}}
 	for _, h := range c.managers() {
-		if h == heir || slices.Contains(c.stayingManagers(), h) {
+		if h == first || slices.Contains(c.stayingManagers(), h) {
 			conditions = append(conditions, Condition{Command: on(h, "! has_timers")})
 		}
 	}
-	p.add("Enable the backup timer on "+heir.Name, on(heir, "start shearpin-backup.timer"),
-		append(conditions, Condition{on(heir, "had_backups"), "the cluster has had backups, but has no timer left"})...)
+	p.add("Enable the backup timer on "+first.Name, on(first, "start shearpin-backup.timer"),
+		append(conditions, Condition{on(first, "had_backups"), "the cluster has had backups, but has no timer left"})...)
 }
 
 func (c *Cluster) backupNotes() (notes []string) {
-	for _, l := range c.losesManagers() {
+	for _, l := range c.retiredManagers() {
 		notes = append(notes, fmt.Sprintf("If the old %s made the nightly backups, %s takes over and needs room for them. "+
 			"The old backups stay in /var/lib/shearpin*-backup on %s.", l.Name, c.Hosts[0].Name, l.Address))
 	}
@@ -258,7 +260,7 @@ func (c *Cluster) changeManagers(p *Plan, dir string) {
 // named returns the hosts with these names, each once.
 func (c *Cluster) named(wanted []string) (hosts []Host) {
 	for i, name := range wanted {
-		if at := slices.Index(names(c.Hosts), name); at >= 0 && !slices.Contains(wanted[:i], name) {
+		if at := slices.Index(Names(c.Hosts), name); at >= 0 && !slices.Contains(wanted[:i], name) {
 			hosts = append(hosts, c.Hosts[at])
 		}
 	}
@@ -269,13 +271,7 @@ func (c *Cluster) withoutSuccessor() []Leaving {
 	return slices.DeleteFunc(slices.Clone(c.Change.Leaving), func(l Leaving) bool { return len(c.successors(l)) > 0 })
 }
 
-func leavingNames(leaving []Leaving) string {
-	var all []string
-	for _, l := range leaving {
-		all = append(all, l.Name)
-	}
-	return strings.Join(all, " ")
-}
+func leavingNames(leaving []Leaving) string { return strings.Join(texts(leaving, Leaving.name), " ") }
 
 // peerURL is quoted, because of the brackets of an IPv6 address.
 func (h Host) peerURL() string { return `"https://` + h.at(peerPort) + `"` }

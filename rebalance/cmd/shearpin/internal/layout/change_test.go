@@ -61,7 +61,7 @@ func TestTheStepsOfAChange(t *testing.T) {
 		if c.Change.ID == before {
 			return "the same script"
 		}
-		said := fmt.Sprintln("managers:", names(c.managers()))
+		said := fmt.Sprintln("managers:", Names(c.managers()))
 		if d.HasArg("steps") {
 			said += random.ReplaceAllString(describe(c.ChangePlan("cluster")), "X")
 		}

@@ -33,9 +33,9 @@ type Recovery struct {
 func (ch *Change) allLost() bool { return ch.Recovery != nil && ch.Recovery.Lost == len(ch.Leaving) }
 
 const (
-	// alone, in the private folder, has the configurations for the time in which the survivor is the only member of etcd.
-	alone    = "alone"
-	etcdData = "/var/lib/shearpin-etcd"
+	// soleMember, in the private folder, has the configurations for the time in which the survivor is the only member of etcd.
+	soleMember = "alone"
+	etcdData   = "/var/lib/shearpin-etcd"
 )
 
 // DeclareLost is [Cluster.Alter] for machines that have taken etcd's quorum with them. It reports whether this begins a recovery, rather than
@@ -45,7 +45,7 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 		return false, errors.New(`this cluster has only one manager: see the runbook "The only manager is lost"`)
 	}
 	// A new machine may take the quorum with it again before the change is finished.
-	again := !c.repeats(lost, hosts, 0) && exists(dir, private, alone, finished)
+	again := !c.repeats(lost, hosts, 0) && exists(dir, private, soleMember, finished)
 	c.recovering = true
 	if _, err := c.Alter(dir, lost, hosts, 0); err != nil {
 		return false, err
@@ -69,7 +69,7 @@ func (c *Cluster) recoverStore(args string) string {
 	if backup := c.Change.Recovery.Backup; backup != "" {
 		args += " --backup=" + advice.Word(backup)
 	}
-	return "shearpin store recover " + args + " " + strings.Join(names(c.survivors()), " ")
+	return "shearpin store recover " + args + " " + strings.Join(Names(c.survivors()), " ")
 }
 
 // ForecastPlan checks that a recovery is necessary and possible, and prints what it would lose. It changes nothing, and comes before [Cluster.Write].
@@ -125,10 +125,10 @@ func (c *Cluster) recoverFirst(p *Plan, dir string) {
 	}
 	p.add("Give etcd on "+manager.Name+" a new CA", withFiles(dir, manager, `replace "" etcd-ca.pem etcd.pem etcd.key`), pending)
 	p.add("Start a new etcd on "+manager.Name+" alone", on(manager,
-		"for name in cluster.yaml etcd.yaml; do shearpin relist --managers $files/$name $name; done; start shearpin-etcd; await_etcd").with(privatePath(dir, alone)), pending)
+		"for name in cluster.yaml etcd.yaml; do shearpin relist --managers $files/$name $name; done; start shearpin-etcd; await_etcd").with(privatePath(dir, soleMember)), pending)
 	p.add("Recover the store, and fail the lost nodes over", on(manager, c.recoverStore(old)+"; touch", old+"/recovered; sync"), pending)
 	p.add("Start the manager on "+manager.Name, on(manager, "start shearpin; shearpin wait --idle > /dev/null"))
-	p.add("Record that the cluster has a leader again", locally("touch", privatePath(dir, alone+"/"+finished)))
+	p.add("Record that the cluster has a leader again", locally("touch", privatePath(dir, soleMember+"/"+finished)))
 }
 
 // concludeRecovery replaces the notes of an ordinary replacement, and shows the loss at the end.
@@ -149,22 +149,22 @@ func (c *Cluster) rekey(dir string) error {
 	if c.Change == nil || c.Change.Recovery == nil || c.Change.Recovery.Rekeyed {
 		return nil
 	}
-	kept := filepath.Join(dir, private)
-	draft := filepath.Join(kept, alone)
+	privateDir := filepath.Join(dir, private)
+	draft := filepath.Join(privateDir, soleMember)
 	if err := os.RemoveAll(draft); err != nil {
 		return err
 	}
 	if _, err := transport.Issue(draft, transport.Pairs{}); err != nil {
 		return err
 	}
-	errs := []error{write(filepath.Join(kept, "password"), []byte(rand.Text()+"\n"), 0o600), os.RemoveAll(filepath.Join(kept, nextSecrets, "password"))}
+	errs := []error{write(filepath.Join(privateDir, "password"), []byte(rand.Text()+"\n"), 0o600), os.RemoveAll(filepath.Join(privateDir, nextSecrets, "password"))}
 	for _, name := range []string{"etcd/ca.key", "etcd/ca.pem", nextCAs + "/etcd/ca.key", nextCAs + "/etcd/ca.pem", bothCAs + "/etcd-ca.pem", newCAs + "/etcd-ca.pem"} {
-		if info, err := os.Stat(filepath.Join(kept, name)); err == nil { // most only exist while the CAs are being replaced
-			errs = append(errs, copyFile(filepath.Join(draft, "ca"+filepath.Ext(name)), filepath.Join(kept, name), info.Mode()))
+		if info, err := os.Stat(filepath.Join(privateDir, name)); err == nil { // most only exist while the CAs are being replaced
+			errs = append(errs, copyFile(filepath.Join(draft, "ca"+filepath.Ext(name)), filepath.Join(privateDir, name), info.Mode()))
 		}
 	}
-	stale := []string{private + "/" + alone + "/ca.key"}
-	for _, name := range names(c.Hosts) {
+	stale := []string{private + "/" + soleMember + "/ca.key"}
+	for _, name := range Names(c.Hosts) {
 		stale = append(stale, name+"/password", name+"/etcd.key", private+"/etcd/etcd-"+name+".pem", private+"/etcd/etcd-"+name+".key")
 	}
 	for _, name := range stale {

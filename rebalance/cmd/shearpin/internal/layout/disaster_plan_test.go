@@ -90,7 +90,7 @@ func TestARecoveryReplacesThePasswordAndTheCAOfEtcdOnce(t *testing.T) {
 		assert.False(t, begins, name)
 		assert.Equal(t, secrets, read("n2/password")+read("n2/etcd-ca.pem")+read("n2/etcd.key"), name)
 
-		require.NoError(t, write(filepath.Join(dir, private, alone, finished), nil, shared))
+		require.NoError(t, write(filepath.Join(dir, private, soleMember, finished), nil, shared))
 		c, err := Read(dir)
 		require.NoError(t, err)
 		assert.True(t, c.Change.allLost(), name)

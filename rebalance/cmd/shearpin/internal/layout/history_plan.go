@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// Several operators may have copies of a folder, so the machines say which is current. A plan adds a line with a random ID to the folder's history before
+// Several operators may have copies of a folder, so the machines record which is current. A plan adds a line with a random ID to the folder's history before
 // it changes the first machine, and another when it has finished. Each time it gives the history to all machines that are up. A folder descends from the
 // cluster's last change if it has the last line of each machine. None of this needs a leader or a quorum.
 const (
@@ -49,7 +49,7 @@ func (c *Cluster) compare(dir, first string, joining []Host, leaving []Leaving) 
 	known := slices.Clone(c.Hosts)
 	for _, l := range leaving {
 		known = append(known, l.host())
-		if c.Change.Recovery == nil { // lost machines that are running again have no say
+		if c.Change.Recovery == nil { // the history of a lost machine that runs again is ignored
 			claim(l.Address, "test ! -e agent.key || has_key "+l.Key) // another cluster may have the address by now
 		}
 	}
@@ -75,11 +75,9 @@ func (c *Cluster) compareUnrecorded(dir string, joining, known []Host) string {
 	managers = slices.DeleteFunc(slices.Clone(managers), joins)
 	var urls []string
 	if len(managers) > 1 {
-		for _, h := range managers {
-			urls = append(urls, "https://"+h.at(controlPort))
-		}
+		urls = texts(managers, func(h Host) string { return "https://" + h.at(controlPort) })
 	}
-	command := fmt.Sprintf(`check_unrecorded "%s" "%s" "%s" %s`, cas, strings.Join(urls, " "), strings.Join(addresses, " "), strings.Join(names(known), " "))
+	command := fmt.Sprintf(`check_unrecorded "%s" "%s" "%s" %s`, cas, strings.Join(urls, " "), strings.Join(addresses, " "), strings.Join(Names(known), " "))
 	var text strings.Builder
 	for _, h := range managers { // a rebuilt folder has no files of machines that were down
 		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then %s; fi`, h.folder(dir), h.Address, withFiles(dir, h, command).shell())
@@ -106,23 +104,13 @@ func (c *Cluster) conclude(p *Plan, first ...string) {
 	p.add("Record that the change is finished", locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, addressesOf(c.Hosts))...))
 }
 
-func addressesOf(hosts []Host) (all []string) {
-	for _, h := range hosts {
-		all = append(all, h.Address)
-	}
-	return all
-}
-
 func commandLine(verb string, args ...string) string {
 	return strings.Join(append([]string{"shearpin machines", verb}, args...), " ")
 }
 
 // arguments is the inverse of [ParseHost].
-func arguments(hosts []Host) (all []string) {
-	for _, h := range hosts {
-		all = append(all, strings.TrimSuffix(h.Name+"="+h.Address+","+h.Group, ","))
-	}
-	return all
+func arguments(hosts []Host) []string {
+	return texts(hosts, func(h Host) string { return strings.TrimSuffix(h.Name+"="+h.Address+","+h.Group, ",") })
 }
 
 // changes are the lines of a history: an ID, the time, the operator, and "began:" or "finished:" with a command line.

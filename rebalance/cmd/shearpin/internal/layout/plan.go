@@ -162,9 +162,5 @@ func (c Command) shell() string {
 	if len(c.Input) == 0 {
 		return line
 	}
-	var sources []string
-	for _, source := range c.Input {
-		sources = append(sources, source.shell())
-	}
-	return fmt.Sprintf("{ %s; } | %s", strings.Join(sources, "; "), line)
+	return fmt.Sprintf("{ %s; } | %s", strings.Join(texts(c.Input, Command.shell), "; "), line)
 }

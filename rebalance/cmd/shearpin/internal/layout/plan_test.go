@@ -50,7 +50,7 @@ func TestPlans(t *testing.T) {
 			"add":     c.StartPlan("cluster", named, nil),
 			"renew":   c.StartPlan("cluster", nil, c.Hosts),
 			"trust":   c.TrustPlan("cluster", named, rest, d.HasArg("expired")),
-			"switch":  c.SwitchPlan("cluster", named, rest, names(named)),
+			"switch":  c.SwitchPlan("cluster", named, rest, Names(named)),
 			"drop":    c.DropPlan("cluster"),
 			"secrets": c.SecretsPlan("cluster"),
 			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1"}),
@@ -118,7 +118,7 @@ func TestARetiredMachineIsNotExpectedBack(t *testing.T) {
 	assert.NotContains(t, said, "when they are back")
 }
 
-func TestAPlanStopsAtTheFirstTrouble(t *testing.T) {
+func TestAPlanStopsAtTheFirstFailure(t *testing.T) {
 	fakeMachines(t, "a")
 	for _, step := range []Step{
 		{Name: "A command fails", Command: locally("false; true"), If: []Condition{isUp(Host{Address: "b"})}},

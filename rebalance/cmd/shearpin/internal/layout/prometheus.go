@@ -33,10 +33,10 @@ func Prometheus(dir string) string { return filepath.Join(dir, prometheusFolder,
 
 // writePrometheus writes the folder for Prometheus. The targets are in files of their own, so that hosts can be added without replacing a
 // configuration that the operator may have edited.
-func (c *Cluster) writePrometheus(dir, kept string) error {
+func (c *Cluster) writePrometheus(dir, privateDir string) error {
 	dir = filepath.Join(dir, prometheusFolder)
-	ca, caErr := os.ReadFile(filepath.Join(kept, trusted(kept, "ca.pem", "ca.pem")))
-	token, tokenErr := os.ReadFile(filepath.Join(kept, readToken))
+	ca, caErr := os.ReadFile(filepath.Join(privateDir, trusted(privateDir, "ca.pem", "ca.pem")))
+	token, tokenErr := os.ReadFile(filepath.Join(privateDir, readToken))
 	if err := errors.Join(caErr, tokenErr, atomicfile.MkdirAll(dir, 0o750)); err != nil {
 		return err
 	}
@@ -52,10 +52,7 @@ func (c *Cluster) writePrometheus(dir, kept string) error {
 
 // writeTargets writes a file for Prometheus's file-based discovery.
 func writeTargets(path string, hosts []Host, port int) error {
-	var targets []string
-	for _, h := range hosts {
-		targets = append(targets, h.at(port))
-	}
+	targets := texts(hosts, func(h Host) string { return h.at(port) })
 	text, err := json.MarshalIndent([]map[string][]string{{"targets": targets}}, "", "  ")
 	if err != nil {
 		return err

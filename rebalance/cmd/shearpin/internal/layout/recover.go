@@ -49,14 +49,14 @@ func Recover(dir string) (*Cluster, error) {
 // recoverManagers completes c.Hosts from the configuration of the manager at address, and moves the managers' hosts to the front.
 func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 	for _, n := range file.Nodes {
-		if !slices.Contains(names(c.Hosts), n.Name) { // a machine that is down has no folder
+		if !slices.Contains(Names(c.Hosts), n.Name) { // a machine that is down has no folder
 			h, err := ParseHost(n.Name + "=" + hostOf(n.Addr))
 			if err != nil {
 				return fmt.Errorf("%s: node %q: %w", file.Path, n.Name, err)
 			}
 			c.Hosts = append(c.Hosts, h)
 		}
-		c.Hosts[slices.Index(names(c.Hosts), n.Name)].Group = n.Group
+		c.Hosts[slices.Index(Names(c.Hosts), n.Name)].Group = n.Group
 	}
 	if len(file.Buckets) > 0 {
 		c.Bucket, c.BucketSettings = file.Buckets[0].Name, settingsOf(file.Buckets[0], len(c.Hosts))
@@ -120,16 +120,16 @@ func (c *Cluster) recoverHost(folder string) (Host, error) {
 
 // restoreSecrets copies missing secrets from the first manager's folder to the private folder. Earlier releases had no token for Prometheus.
 func (c *Cluster) restoreSecrets(dir string) error {
-	kept := filepath.Join(dir, private)
-	if err := atomicfile.MkdirAll(kept, 0o700); err != nil {
+	privateDir := filepath.Join(dir, private)
+	if err := atomicfile.MkdirAll(privateDir, 0o700); err != nil {
 		return err
 	}
 	for _, name := range secrets {
 		from := filepath.Join(dir, c.Hosts[0].Name, name)
-		if exists(kept, name) || name == readToken && !exists(from) {
+		if exists(privateDir, name) || name == readToken && !exists(from) {
 			continue
 		}
-		if err := copyFile(from, filepath.Join(kept, name), 0o600); err != nil {
+		if err := copyFile(from, filepath.Join(privateDir, name), 0o600); err != nil {
 			return err
 		}
 	}

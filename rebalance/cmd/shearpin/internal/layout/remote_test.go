@@ -87,7 +87,7 @@ func TestOnlyOneRunHasTheLock(t *testing.T) {
 	assert.Contains(t, said, "the other has run")
 }
 
-func TestARunThatHasGoneSilentLosesItsLockAndItsRights(t *testing.T) {
+func TestAnUnresponsiveRunLosesItsLockAndCanChangeNothing(t *testing.T) {
 	inDirectories(t)
 	script(t, "other.sh", lockA+"echo the other has run")
 	// The first run's heartbeats stop, but its connection stays open.

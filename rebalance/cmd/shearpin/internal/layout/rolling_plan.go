@@ -87,23 +87,24 @@ type roller struct {
 	dir string
 }
 
-// RollingPlan does the work on each machine that still needs it. A machine's turn only begins when the cluster has settled.
+// RollingPlan does the work on each machine that still needs it. The work on a machine only begins when the cluster has settled.
 func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: dir}
 	c.claim(&r.Plan, dir, nil, nil)
 	r.Steps[0].Run = "repeat=" + advice.Word(r.commandLine()) + "; " + r.Steps[0].Run // for mark in run.sh
 	todo, done := r.remaining(c.Hosts)
 	if len(done) > 0 {
-		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(names(done)), Progress(dir)))
+		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(Names(done)), Progress(dir)))
 	}
 	for _, h := range todo {
-		if !slices.Contains(r.Marks, begun(h)) { // a host whose turn was interrupted may still be rebooting
+		if !slices.Contains(r.Marks, begun(h)) { // a host that was interrupted may still be rebooting
 			r.requireUp("every machine has to take its turn", h)
 		}
 	}
 	if r.Package != "" {
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
-		r.add("Back up the store", locally(r.wait("--idle")+";", r.shearpin("store backup "+privatePath(dir, "store.$(date +%Y%m%d-%H%M%S).backup"))+";", r.set(mark)), r.lacks(mark))
+		backup := r.shearpin("store backup " + privatePath(dir, "store.$(date +%Y%m%d-%H%M%S).backup"))
+		r.add("Back up the store", locally(r.wait("--idle")+";", backup+";", r.set(mark)), r.lacks(mark))
 	}
 	for _, h := range todo {
 		if r.Package != "" {

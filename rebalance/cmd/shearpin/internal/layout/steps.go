@@ -73,11 +73,7 @@ func (p *Plan) requireUp(reason string, hosts ...Host) {
 
 // chooseManager picks the machine for [onManager]: the first on which the command test succeeds.
 func (p *Plan) chooseManager(test string, managers []Host) {
-	words := []string{"choose_manager", advice.Word(test)}
-	for _, h := range managers {
-		words = append(words, h.Address)
-	}
-	p.add("Find a manager", locally(words...))
+	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(addressesOf(managers), " ")))
 }
 
 func (c *Cluster) checkPackages(p *Plan, h Host) {
@@ -161,5 +157,5 @@ func (c *Cluster) start(p *Plan, dir string, added []Host) {
 	}
 	c.join(p, added)
 	p.rebalance()
-	c.listNodes(p, dir, names(added))
+	c.listNodes(p, dir, Names(added))
 }

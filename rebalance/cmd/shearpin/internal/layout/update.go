@@ -125,7 +125,7 @@ func (c *Cluster) Update(dir, fetched, from string) (change string, err error) {
 	case newest < 0 && from != "":
 		return "", fmt.Errorf("%q is not a machine that answers and has recorded a change", from)
 	case newest < 0:
-		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s", strings.Join(texts(records), "\n  "))
+		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s", strings.Join(texts(records, record.String), "\n  "))
 	}
 	fresh, err := records[newest].open(old)
 	if err != nil {
@@ -142,13 +142,6 @@ func (c *Cluster) Update(dir, fetched, from string) (change string, err error) {
 		return "", err
 	}
 	return records[newest].String(), fresh.replace(dir, old)
-}
-
-func texts(records []record) (all []string) {
-	for _, r := range records {
-		all = append(all, r.String())
-	}
-	return all
 }
 
 func (r record) open(with tree) (tree, error) {

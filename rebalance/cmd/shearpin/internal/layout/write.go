@@ -17,6 +17,7 @@ import (
 	"text/template"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
@@ -45,49 +46,49 @@ func (c *Cluster) Write(dir string, renew bool) error {
 	if err := c.rekey(dir); err != nil {
 		return err
 	}
-	kept := filepath.Join(dir, private)
-	if err := c.issue(kept, renew); err != nil {
+	privateDir := filepath.Join(dir, private)
+	if err := c.issue(privateDir, renew); err != nil {
 		return err
 	}
-	for _, secret := range []string{"password", "admin.token", readToken} {
-		if err := writeNew(filepath.Join(kept, secret), []byte(rand.Text()+"\n"), 0o600); err != nil {
+	for _, secret := range secrets {
+		if err := writeNew(filepath.Join(privateDir, secret), []byte(rand.Text()+"\n"), 0o600); err != nil {
 			return err
 		}
 	}
 	for _, h := range c.Hosts {
-		if err := c.writeHost(filepath.Join(dir, h.Name), kept, h); err != nil {
+		if err := c.writeHost(filepath.Join(dir, h.Name), privateDir, h); err != nil {
 			return err
 		}
 	}
-	if err := errors.Join(c.writePrometheus(dir, kept), WriteAccess(dir)); err != nil {
+	if err := errors.Join(c.writePrometheus(dir, privateDir), WriteAccess(dir)); err != nil {
 		return err
 	}
 	if err := c.relist(dir); err != nil {
 		return err
 	}
-	return c.store(kept) // last, so that a call that has failed can be repeated
+	return c.store(privateDir) // last, so that a call that has failed can be repeated
 }
 
 // accessFolder has the files that clients and operators need. Unlike a host's folder, it stays when machines are retired.
 const accessFolder = "_access"
 
-// Access returns the lasting path of ca.pem or admin.token.
+// Access returns the permanent path of ca.pem or admin.token.
 func Access(dir, name string) string { return filepath.Join(dir, accessFolder, name) }
 
 // WriteAccess writes the files of [Access], which folders from earlier releases lack.
 func WriteAccess(dir string) error {
-	kept := filepath.Join(dir, private)
+	privateDir := filepath.Join(dir, private)
 	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, accessFolder), 0o700),
-		copyFile(filepath.Join(kept, trusted(kept, "ca.pem", "ca.pem")), Access(dir, "ca.pem"), 0o644),
-		copyFile(filepath.Join(kept, "admin.token"), Access(dir, "admin.token"), 0o600))
+		copyFile(filepath.Join(privateDir, trusted(privateDir, "ca.pem", "ca.pem")), Access(dir, "ca.pem"), 0o644),
+		copyFile(filepath.Join(privateDir, "admin.token"), Access(dir, "admin.token"), 0o600))
 }
 
-func (c *Cluster) store(kept string) error {
+func (c *Cluster) store(privateDir string) error {
 	text, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
 		return err
 	}
-	return write(filepath.Join(kept, description), text, 0o600)
+	return write(filepath.Join(privateDir, description), text, 0o600)
 }
 
 // relist updates the lists of machines in the managers' configurations.
@@ -118,7 +119,7 @@ func (c *Cluster) relist(dir string) error {
 }
 
 // issue creates the certificates. etcd gets a CA of its own, because it trusts every certificate from its CA.
-func (c *Cluster) issue(kept string, renew bool) error {
+func (c *Cluster) issue(privateDir string, renew bool) error {
 	own := transport.Pairs{Servers: map[string][]string{}, Valid: valid, Renew: renew}
 	control := transport.Pairs{Servers: map[string][]string{}, Valid: validInBrowsers, Renew: renew || c.unfinished && c.Change.changesManagers()}
 	etcd := transport.Pairs{Servers: map[string][]string{}, Mutual: true, Valid: valid, Renew: renew}
@@ -129,12 +130,12 @@ func (c *Cluster) issue(kept string, renew bool) error {
 		own.Managers, control.Servers["control"] = append(own.Managers, h.Name), append(control.Servers["control"], c.addresses(h)...)
 		etcd.Servers["etcd-"+h.Name] = c.addresses(h)
 	}
-	_, err := transport.Issue(kept, own)
+	_, err := transport.Issue(privateDir, own)
 	if err == nil {
-		_, err = transport.Issue(kept, control)
+		_, err = transport.Issue(privateDir, control)
 	}
 	if err == nil && c.Managers > 1 {
-		_, err = transport.Issue(filepath.Join(kept, "etcd"), etcd)
+		_, err = transport.Issue(filepath.Join(privateDir, "etcd"), etcd)
 	}
 	return err
 }
@@ -151,14 +152,14 @@ func CutShort(dir string) (end time.Time, short bool, err error) {
 // shared is the mode of a machine's files. They are group-readable, because the services' group owns them in /etc/shearpin.
 const shared = 0o640
 
-func (c *Cluster) writeHost(dir, kept string, h Host) error {
+func (c *Cluster) writeHost(dir, privateDir string, h Host) error {
 	if err := atomicfile.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
 	pair := func(name, source string) map[string]string {
 		return map[string]string{name + ".pem": source + ".pem", name + ".key": source + ".key"}
 	}
-	copies, configurations := map[string]string{"ca.pem": trusted(kept, "ca.pem", "ca.pem"), "password": "password", readToken: readToken}, []string{"agent.yaml"}
+	copies, configurations := map[string]string{"ca.pem": trusted(privateDir, "ca.pem", "ca.pem"), "password": "password", readToken: readToken}, []string{"agent.yaml"}
 	maps.Copy(copies, pair("agent", "agent-"+h.Name))
 	maps.Copy(copies, pair("engine", "engine-"+h.Name))
 	if c.manages(h) {
@@ -167,7 +168,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 		maps.Copy(copies, pair("control", "control"))
 	}
 	if c.hasEtcd(h) {
-		copies["etcd-ca.pem"], configurations = trusted(kept, "etcd-ca.pem", "etcd/ca.pem"), append(configurations, "etcd.yaml")
+		copies["etcd-ca.pem"], configurations = trusted(privateDir, "etcd-ca.pem", "etcd/ca.pem"), append(configurations, "etcd.yaml")
 		maps.Copy(copies, pair("etcd", "etcd/etcd-"+h.Name))
 	}
 	for _, name := range configurations { // first, because agent.yaml is what marks a host's folder
@@ -184,7 +185,7 @@ func (c *Cluster) writeHost(dir, kept string, h Host) error {
 		if strings.HasSuffix(name, ".pem") {
 			put = write
 		}
-		text, err := os.ReadFile(filepath.Join(kept, source))
+		text, err := os.ReadFile(filepath.Join(privateDir, source))
 		if err == nil {
 			err = put(filepath.Join(dir, name), text, shared)
 		}
@@ -245,4 +246,15 @@ func writeNew(path string, text []byte, mode fs.FileMode) error {
 // write ignores the umask, because files keep their mode when they are copied to their hosts.
 func write(path string, text []byte, mode fs.FileMode) error {
 	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
+}
+
+// checkRendered refuses a configuration that the manager or the agent would refuse. The script checks it again on the machine, along with its files.
+func checkRendered(path string, text []byte) (err error) {
+	switch filepath.Base(path) {
+	case "agent.yaml":
+		_, err = config.ParseAgent(path, text)
+	case "cluster.yaml":
+		_, err = config.Parse(path, text)
+	}
+	return err
 }

@@ -11,10 +11,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
-// The graphs show the last historyLength, with one point for each sampleEvery.
+// The graphs show the last historyLength, with one point for each sampleInterval.
 const (
-	historyLength = 15 * time.Minute
-	sampleEvery   = 5 * time.Second
+	historyLength  = 15 * time.Minute
+	sampleInterval = 5 * time.Second
 )
 
 // History keeps the figures for the page's graphs. It records even while nobody is viewing the page, because people open it after an incident.
@@ -27,7 +27,7 @@ type History struct {
 	marks   []mark
 }
 
-// sample has the highest figures within sampleEvery, so that short outages show. At is in milliseconds since 1970.
+// sample has the highest figures within sampleInterval, so that short outages show. At is in milliseconds since 1970.
 type sample struct {
 	At       int64  `json:"at"`
 	Ops      uint64 `json:"ops"`
@@ -89,14 +89,14 @@ func (h *History) Record(ctx context.Context, status func(context.Context) (clus
 	var now sample
 	for stale := true; ; {
 		if stale {
-			limited, cancel := context.WithTimeout(ctx, lookLimit)
-			is, err := status(limited)
+			limited, cancel := context.WithTimeout(ctx, pollTimeout)
+			s, err := status(limited)
 			if stale = err != nil; !stale {
-				now.NoActive, now.Missing = shortfall(is)
+				now.NoActive, now.Missing = shortfall(s)
 			}
 			cancel()
 		}
-		now.At, now.Ops = time.Now().Truncate(sampleEvery).UnixMilli(), 0
+		now.At, now.Ops = time.Now().Truncate(sampleInterval).UnixMilli(), 0
 		for _, n := range nodes() {
 			now.Ops += n.OpsPerSecond
 		}
@@ -139,7 +139,7 @@ func (h *History) add(s sample) {
 		h.samples[n-1] = sample{s.At, max(last.Ops, s.Ops), max(last.NoActive, s.NoActive), max(last.Missing, s.Missing)}
 		return
 	}
-	h.samples = tail(append(h.samples, s), int(historyLength/sampleEvery))
+	h.samples = tail(append(h.samples, s), int(historyLength/sampleInterval))
 }
 
 // graphs is the part for the page. All times are in milliseconds.
@@ -152,8 +152,8 @@ type graphs struct {
 }
 
 func (h *History) graphs(now time.Time) graphs {
-	until := now.Truncate(sampleEvery).Add(sampleEvery)
-	g := graphs{From: until.Add(-historyLength).UnixMilli(), Until: until.UnixMilli(), Step: sampleEvery.Milliseconds()}
+	until := now.Truncate(sampleInterval).Add(sampleInterval)
+	g := graphs{From: until.Add(-historyLength).UnixMilli(), Until: until.UnixMilli(), Step: sampleInterval.Milliseconds()}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	g.Samples = slices.DeleteFunc(append([]sample{}, h.samples...), func(s sample) bool { return s.At < g.From })

@@ -38,7 +38,7 @@ func TestTheHistoryShowsAShortOutageAndStaysBounded(t *testing.T) {
 			h.Hear(cluster.NodeChanged{After: nodes()[1], At: time.Now()})
 			actortest.Elapse(time.Second)
 		}
-		actortest.Elapse(sampleEvery)
+		actortest.Elapse(sampleInterval)
 		g := h.graphs(time.Now())
 		require.Len(t, g.Samples, 180)
 		assert.Equal(t, []sample{{g.Until - 2*g.Step, 70, 3, 5}, {g.Until - g.Step, 70, 0, 0}}, g.Samples[178:])

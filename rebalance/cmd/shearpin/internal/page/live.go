@@ -31,12 +31,12 @@ type Live struct {
 	History *History
 
 	mu sync.Mutex
-	// now is nil without viewers.
-	now *showing
+	// current is nil without viewers.
+	current *session
 }
 
-// showing lasts from the first viewer's arrival until the last one has left.
-type showing struct {
+// session lasts from the first viewer's arrival until the last one has left.
+type session struct {
 	board   *board
 	viewers int
 	end     context.CancelFunc
@@ -62,8 +62,8 @@ func (l *Live) Stream(w http.ResponseWriter, r *http.Request, viewer Viewer) {
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would buffer the events
-	pulse := time.NewTicker(client.Heartbeat)
-	defer pulse.Stop()
+	heartbeat := time.NewTicker(client.Heartbeat)
+	defer heartbeat.Stop()
 	parts, seen := []part{{event: "viewer", data: encode(viewer)}}, uint64(0)
 	for {
 		newer, changed := shown.board.since(seen)
@@ -75,7 +75,7 @@ func (l *Live) Stream(w http.ResponseWriter, r *http.Request, viewer Viewer) {
 		}
 		select {
 		case <-changed:
-		case <-pulse.C:
+		case <-heartbeat.C:
 		case <-r.Context().Done():
 			return
 		}
@@ -97,33 +97,35 @@ func send(w http.ResponseWriter, parts []part) (err error) {
 	return http.NewResponseController(w).Flush()
 }
 
-func (l *Live) enter(ctx context.Context) *showing {
+func (l *Live) enter(ctx context.Context) *session {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.now == nil {
+	if l.current == nil {
 		ctx, end := context.WithCancel(context.WithoutCancel(ctx))
-		s := &showing{board: newBoard(), end: end}
+		s := &session{board: newBoard(), end: end}
 		var log notable
 		var broken brokenLinks
 		// Trees and replications are polled separately. They wait for agents, and must not delay the status that reports an agent as gone.
 		s.polls.Go(func() {
-			poll(ctx, statusPause, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.now()) })
+			poll(ctx, statusInterval, func(ctx context.Context) { l.postStatus(ctx, s.board, &log, broken.latest()) })
 		})
-		s.polls.Go(func() { poll(ctx, agentPause, func(ctx context.Context) { broken.see(l.source.Replications(ctx)) }) })
-		s.polls.Go(func() { poll(ctx, agentPause, func(ctx context.Context) { l.postTree(ctx, s.board) }) })
-		l.now = s
+		s.polls.Go(func() {
+			poll(ctx, agentInterval, func(ctx context.Context) { broken.update(l.source.Replications(ctx)) })
+		})
+		s.polls.Go(func() { poll(ctx, agentInterval, func(ctx context.Context) { l.postTree(ctx, s.board) }) })
+		l.current = s
 	}
-	l.now.viewers++
-	return l.now
+	l.current.viewers++
+	return l.current
 }
 
 // leave removes a viewer. For the last one, it waits until polling has stopped.
-func (l *Live) leave(s *showing) {
+func (l *Live) leave(s *session) {
 	l.mu.Lock()
 	s.viewers--
 	last := s.viewers == 0
 	if last {
-		l.now = nil
+		l.current = nil
 	}
 	l.mu.Unlock()
 	if last {
@@ -133,25 +135,25 @@ func (l *Live) leave(s *showing) {
 }
 
 const (
-	statusPause = 500 * time.Millisecond
-	agentPause  = 2 * time.Second
-	// longestPause caps the polling interval, which grows in large clusters where each poll is slow.
-	longestPause = 10 * time.Second
-	// lookLimit is the timeout of a poll, after which the page reports that the manager hangs.
-	lookLimit = 5 * time.Second
+	statusInterval = 500 * time.Millisecond
+	agentInterval  = 2 * time.Second
+	// maxInterval caps the polling interval, which grows in large clusters where each poll is slow.
+	maxInterval = 10 * time.Second
+	// pollTimeout is the timeout of a poll, after which the page reports that the manager hangs.
+	pollTimeout = 5 * time.Second
 )
 
-var errHangs = fmt.Errorf("the manager has not answered within %v", lookLimit)
+var errHangs = fmt.Errorf("the manager has not answered within %v", pollTimeout)
 
-// poll calls look repeatedly until ctx ends. It pauses in between, so that polling takes about a tenth of the time at most.
-func poll(ctx context.Context, pause time.Duration, look func(context.Context)) {
+// poll calls query repeatedly until ctx ends. It pauses in between, so that polling takes about a tenth of the time at most.
+func poll(ctx context.Context, interval time.Duration, query func(context.Context)) {
 	for {
 		began := time.Now()
-		limited, cancel := context.WithTimeoutCause(ctx, lookLimit, errHangs)
-		look(limited)
+		limited, cancel := context.WithTimeoutCause(ctx, pollTimeout, errHangs)
+		query(limited)
 		cancel()
 		select {
-		case <-time.After(min(max(pause, 10*time.Since(began)), longestPause)):
+		case <-time.After(min(max(interval, 10*time.Since(began)), maxInterval)):
 		case <-ctx.Done():
 			return
 		}

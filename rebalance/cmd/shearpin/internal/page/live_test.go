@@ -88,14 +88,14 @@ func TestOnlyWhatChangesIsSentAgain(t *testing.T) {
 		<-time.After(client.Heartbeat)
 		assert.Equal(t, ":\n\n", b.read())
 		m.name.Store("second")
-		<-time.After(statusPause)
+		<-time.After(statusInterval)
 		assert.Regexp(t, `^event: status\ndata: .*"second".*\n\n$`, b.read())
-		<-time.After(lookLimit)
+		<-time.After(pollTimeout)
 		assert.Contains(t, b.read(), "event: tree\n"+`data: {"error":"the manager has not answered within 5s"}`)
 	})
 }
 
-func TestViewersShareTheirQuestions(t *testing.T) {
+func TestViewersShareTheirPolls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var m manager
 		live := m.live()
@@ -103,7 +103,7 @@ func TestViewersShareTheirQuestions(t *testing.T) {
 		for range 20 {
 			watch(ctx, live, nil)
 		}
-		<-time.After(10*statusPause + time.Millisecond)
+		<-time.After(10*statusInterval + time.Millisecond)
 		assert.EqualValues(t, 11, m.asked.Load())
 		leave()
 		<-time.After(time.Hour)
@@ -122,7 +122,7 @@ func TestASlowViewerHoldsUpNobodyAndSkipsAhead(t *testing.T) {
 		for _, name := range []string{"second", "third"} {
 			synctest.Wait()
 			m.name.Store(name)
-			<-time.After(statusPause)
+			<-time.After(statusInterval)
 			assert.Contains(t, quick.read(), name)
 		}
 		close(stalled)
@@ -135,13 +135,13 @@ func TestASlowViewerHoldsUpNobodyAndSkipsAhead(t *testing.T) {
 func TestAReplicationThatIsJustStartingIsNotBroken(t *testing.T) {
 	var links brokenLinks
 	look := func(state string, err error) int {
-		links.see([]cluster.ReplicationRecord{{Status: dcp.ReplicationStatus{State: state, LastError: err}}})
-		return len(links.now())
+		links.update([]cluster.ReplicationRecord{{Status: dcp.ReplicationStatus{State: state, LastError: err}}})
+		return len(links.latest())
 	}
 	assert.Equal(t, []int{0, 1, 0, 1}, []int{look("starting", nil), look("connecting", nil), look("up", nil), look("down", io.EOF)})
 }
 
-func TestWhatIsRememberedIsBounded(t *testing.T) {
+func TestRecentMovesAndCrashesAreBounded(t *testing.T) {
 	var r Recent // it has missed the start, as with a rebalance that a new manager continues
 	at := func(ms int) time.Time { return time.UnixMilli(int64(ms)) }
 	for vb := range 1000 {

@@ -5,6 +5,7 @@
 package page
 
 import (
+	"cmp"
 	"embed"
 	"fmt"
 	"net/http"
@@ -23,8 +24,8 @@ var Patterns = []string{"GET /{$}", "GET /page/{file}"}
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'%s; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 
-// kinds maps extensions to media types. The machine's own table isn't used, because it may list scripts as plain text.
-var kinds = map[string]string{
+// mediaTypes maps extensions to media types. The machine's own table isn't used, because it may list scripts as plain text.
+var mediaTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
@@ -36,17 +37,14 @@ func Files(managers []string, w http.ResponseWriter, r *http.Request) {
 			others += " " + manager
 		}
 	}
-	name := r.PathValue("file")
-	if name == "" {
-		name = "index.html"
-	}
+	name := cmp.Or(r.PathValue("file"), "index.html")
 	content, err := static.ReadFile("static/" + name)
 	if err != nil {
 		http.NotFound(w, r)
 		return
 	}
 	h := w.Header()
-	h.Set("Content-Type", kinds[path.Ext(name)])
+	h.Set("Content-Type", mediaTypes[path.Ext(name)])
 	h.Set("Content-Security-Policy", fmt.Sprintf(policy, others))
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")

@@ -82,8 +82,8 @@ type brokenLinks struct {
 	broken atomic.Pointer[[]cluster.ReplicationRecord]
 }
 
-// see handles the result of a poll. Calls must not overlap.
-func (l *brokenLinks) see(records []cluster.ReplicationRecord) {
+// update handles the result of a poll. Calls must not overlap.
+func (l *brokenLinks) update(records []cluster.ReplicationRecord) {
 	var broken []cluster.ReplicationRecord
 	notUp := map[dcp.Replication]bool{}
 	for _, r := range records {
@@ -99,7 +99,7 @@ func (l *brokenLinks) see(records []cluster.ReplicationRecord) {
 	l.broken.Store(&broken)
 }
 
-func (l *brokenLinks) now() []cluster.ReplicationRecord {
+func (l *brokenLinks) latest() []cluster.ReplicationRecord {
 	if broken := l.broken.Load(); broken != nil {
 		return *broken
 	}
@@ -137,7 +137,7 @@ func gridOf(bucket cluster.BucketStatus, chains vbmap.Map) grid {
 		}
 	}
 	for _, held := range bucket.Held {
-		if !trouble.Passes(held.Kind) {
+		if !trouble.IsTemporary(held.Kind) {
 			g.Held = append(g.Held, held.VB)
 		}
 	}

@@ -16,11 +16,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// remains is the best copy that is left of a vbucket.
-type remains int
+// bestCopy is the state of the best surviving copy of a vbucket.
+type bestCopy int
 
 const (
-	noCopy remains = iota
+	noCopy bestCopy = iota
 	onlyReplica
 	theActive
 )
@@ -34,7 +34,7 @@ var consequences = [...]string{
 // Bucket is what the survivors have of a bucket.
 type Bucket struct {
 	vbuckets int
-	best     map[uint16]remains
+	best     map[uint16]bestCopy
 	// unloaded are the survivors whose engines haven't loaded the bucket. Their copies are taken from the stored map.
 	unloaded []string
 }
@@ -69,7 +69,7 @@ func Forecast(ctx context.Context, config rebalance.Config, old store.Store, sur
 	}
 	buckets := map[string]Bucket{}
 	for _, doc := range docs {
-		buckets[doc.Name] = Bucket{vbuckets: doc.VBuckets, best: map[uint16]remains{}}
+		buckets[doc.Name] = Bucket{vbuckets: doc.VBuckets, best: map[uint16]bestCopy{}}
 	}
 	for _, name := range survivors {
 		i := slices.Index(settings.NamesOf(config.Nodes), name)
@@ -124,17 +124,17 @@ func addCopies(ctx context.Context, at kv.Endpoint, buckets map[string]Bucket) (
 			return nil, err
 		}
 		if size := len(publish.Parse(text, name).VBuckets.Map); size > 0 && size != buckets[name].vbuckets { // the engine's bucket is newer than the stored one
-			buckets[name] = Bucket{vbuckets: size, best: map[uint16]remains{}}
+			buckets[name] = Bucket{vbuckets: size, best: map[uint16]bestCopy{}}
 		}
 		copies, err := engine.VBucketStates(ctx)
 		if err != nil {
 			return nil, err
 		}
-		for vb, is := range copies {
+		for vb, found := range copies {
 			switch best := buckets[name].best; {
 			case best == nil:
 				return nil, fmt.Errorf("neither the engine nor the store has a map of %q", name)
-			case is.State == mcbp.VBucketActive:
+			case found.State == mcbp.VBucketActive:
 				best[vb] = theActive
 			default:
 				best[vb] = max(best[vb], onlyReplica)

@@ -23,7 +23,7 @@ import (
 // Lost is the store's record of the last recovery. It is written once the lost nodes have been failed over.
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
-	// WatchUntil ends the probes of their addresses, which will be given to other machines one day.
+	// WatchUntil is when managers stop probing their addresses, because other machines may get them.
 	WatchUntil time.Time `json:"watch_until"`
 }
 
@@ -141,6 +141,7 @@ func changeUUID(ctx context.Context, s store.Store, survivors []string) error {
 	return kept.Save(ctx, next)
 }
 
+// fill copies the old store into the new one, unless an earlier attempt has done so.
 func fill(ctx context.Context, fresh, old store.Store) error {
 	_, revision, err := old.Get(ctx, lostKey)
 	if err == nil { // the record of an earlier recovery would pass for this one's

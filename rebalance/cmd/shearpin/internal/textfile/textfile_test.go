@@ -26,7 +26,7 @@ func inUTF16(text string, bigEndian bool) string {
 	return string(data)
 }
 
-func TestTheSameTextHoweverItWasSaved(t *testing.T) {
+func TestAllEncodingsDecodeToTheSameText(t *testing.T) {
 	const text = "name: Žofie 🙂\n"
 	for name, saved := range map[string]string{
 		"UTF-8":                           text,
@@ -47,7 +47,7 @@ func TestTheSameTextHoweverItWasSaved(t *testing.T) {
 	assert.Empty(t, empty)
 }
 
-func TestWhatIsNoTextIsRefusedWithItsPlace(t *testing.T) {
+func TestInvalidTextIsRefusedWithItsPosition(t *testing.T) {
 	for saved, want := range map[string]string{
 		"a: b\nžä: Caf\xe9\n": "line 2, character 8: byte 0xe9 is not UTF-8: save the file as UTF-8",
 		"a\x81":               "line 1, character 2: byte 0x81 is not UTF-8: save the file as UTF-8",
@@ -72,7 +72,7 @@ func TestReadHasALimit(t *testing.T) {
 	assert.ErrorIs(t, err, os.ErrNotExist)
 }
 
-func TestErrorsInJSONHaveTheirPlace(t *testing.T) {
+func TestErrorsInJSONHaveTheirPosition(t *testing.T) {
 	for text, want := range map[string]string{
 		"{\n  \"a\":\u00a01}": `line 2, character 7: unexpected character '\u00a0'`,
 		"{\n  \"a\": x}":      `line 2, character 8: invalid character 'x' looking for beginning of value`,

@@ -15,7 +15,8 @@ func AutoFailover(a cluster.AutoFailover) string {
 		return string(a.Mode)
 	}
 	if a.Mode == cluster.AutoFailoverWatch {
-		return fmt.Sprintf("watch (dry run): reports what it would fail over after %v, at most %s%s", a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
+		return fmt.Sprintf("watch (dry run): reports what it would fail over after %v, at most %s%s",
+			a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
 	}
 	rebuild := "no rebuild"
 	if a.RebuildAfter != cluster.Never {
@@ -41,8 +42,8 @@ func unusual(s cluster.AutoFailoverSettings) (text string) {
 	return text
 }
 
-// Healing says what automatic failover is doing, or why not.
-func Healing(s cluster.Status) (found []Finding) {
+// AutoFailoverActivity says what automatic failover is doing, or why not.
+func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 	a := s.AutoFailover
 	if a == nil {
 		return nil
@@ -51,13 +52,13 @@ func Healing(s cluster.Status) (found []Finding) {
 	if d := a.Decision; d != nil {
 		switch nodes := strings.Join(d.Nodes, ", "); {
 		case on && d.Refused == "":
-			found = append(found, say(Note, "automatic failover is failing over %s", nodes))
+			found = append(found, findingf(Note, "automatic failover is failing over %s", nodes))
 		case on:
-			found = append(found, say(Critical, "automatic failover of %s is refused (%s): %s", nodes, d.Refused, d.Reason))
+			found = append(found, findingf(Critical, "automatic failover of %s is refused (%s): %s", nodes, d.Refused, d.Reason))
 		case d.Refused == "":
-			found = append(found, say(Note, "automatic failover would have failed over %s at %s", nodes, Stamp(d.At)))
+			found = append(found, findingf(Note, "automatic failover would have failed over %s at %s", nodes, Stamp(d.At)))
 		default:
-			found = append(found, say(Note, "automatic failover of %s would be refused (%s): %s", nodes, d.Refused, d.Reason))
+			found = append(found, findingf(Note, "automatic failover of %s would be refused (%s): %s", nodes, d.Refused, d.Reason))
 		}
 	}
 	if a.Rebuild != nil {
@@ -67,9 +68,9 @@ func Healing(s cluster.Status) (found []Finding) {
 		found = append(found, addBack(r))
 	}
 	if on && a.Count >= a.MaxNodes && len(s.Returns) > 0 {
-		found = append(found, say(Warning, "the limit of automatic failovers has been reached, until %s is back. %v", s.Returns[0].Node, advice.NoFailoversLeft()))
+		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached, until %s is back. %v", s.Returns[0].Node, advice.NoFailoversLeft()))
 	} else if on && a.Count >= a.MaxNodes {
-		found = append(found, say(Warning, "the limit of automatic failovers has been reached; a complete rebalance resets the count. %v", advice.NoFailoversLeft()))
+		found = append(found, findingf(Warning, "the limit of automatic failovers has been reached; a complete rebalance resets the count. %v", advice.NoFailoversLeft()))
 	}
 	return found
 }
@@ -77,13 +78,13 @@ func Healing(s cluster.Status) (found []Finding) {
 func addBack(r cluster.Return) Finding {
 	switch {
 	case r.Running:
-		return say(Note, "%s is being added back", r.Node)
+		return findingf(Note, "%s is being added back", r.Node)
 	case r.Obstacle != "":
-		return say(Warning, "%s can't be added back automatically for now: %s", r.Node, r.Obstacle)
+		return findingf(Warning, "%s can't be added back automatically for now: %s", r.Node, r.Obstacle)
 	case r.At.IsZero():
-		return say(Note, "%s will be added back automatically once it is well again", r.Node)
+		return findingf(Note, "%s will be added back automatically once it is well again", r.Node)
 	}
-	return say(Note, "%s will be added back at %s if it stays well", r.Node, Stamp(r.At))
+	return findingf(Note, "%s will be added back at %s if it stays well", r.Node, Stamp(r.At))
 }
 
 // rebalancePending reports whether the manager will start a rebalance by itself.
@@ -94,11 +95,11 @@ func rebalancePending(s cluster.Status) bool {
 
 func rebuild(s cluster.Status) Finding {
 	is := s.AutoFailover.Rebuild
-	f := say(Note, "the replicas will be rebuilt at %s", Stamp(is.At))
+	f := findingf(Note, "the replicas will be rebuilt at %s", Stamp(is.At))
 	if is.Running {
-		f = say(Note, "the replicas are being rebuilt")
+		f = findingf(Note, "the replicas are being rebuilt")
 	} else if is.Obstacle != "" {
-		f = say(Warning, "the replica rebuild has been blocked since %s: %s", Stamp(is.At), is.Obstacle)
+		f = findingf(Warning, "the replica rebuild has been blocked since %s: %s", Stamp(is.At), is.Obstacle)
 	}
 	notDurable := 0
 	for _, b := range s.Buckets {

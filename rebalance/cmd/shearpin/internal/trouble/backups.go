@@ -15,18 +15,18 @@ const backupTooOld = 36 * time.Hour
 // Backups says when each bucket was last backed up, and what has gone wrong since.
 func Backups(buckets []cluster.BucketStatus, now time.Time) (found []Finding) {
 	if len(buckets) > 0 && !slices.ContainsFunc(buckets, func(b cluster.BucketStatus) bool { return b.Backup != cluster.BackupStatus{} }) {
-		return []Finding{say(Note, "no backup has been made yet")}
+		return []Finding{findingf(Note, "no backup has been made yet")}
 	}
 	for _, b := range buckets {
 		is := b.Backup
-		f := say(Note, "%s was last backed up at %s", b.Name, Stamp(is.Completed))
+		f := findingf(Note, "%s was last backed up at %s", b.Name, Stamp(is.Completed))
 		if is.Completed.IsZero() {
-			f = say(Note, "%s has no backup yet", b.Name)
+			f = findingf(Note, "%s has no backup yet", b.Name)
 		} else if now.Sub(is.Completed) > backupTooOld {
-			f = say(Warning, "%s, more than %.0f hours ago", f.Text, backupTooOld.Hours())
+			f = findingf(Warning, "%s, more than %.0f hours ago", f.Text, backupTooOld.Hours())
 		}
 		if is.Error != "" {
-			f = say(Warning, "%s; the last attempt failed at %s: %s", f.Text, Stamp(is.Failed), printable.Line(is.Error))
+			f = findingf(Warning, "%s; the last attempt failed at %s: %s", f.Text, Stamp(is.Failed), printable.Line(is.Error))
 		}
 		found = append(found, f)
 	}
@@ -42,5 +42,5 @@ func Restoring(mark cluster.Restoring) []Finding {
 	if len(mark.Buckets) > 0 {
 		lacks = "documents may be missing in " + advice.And(mark.Buckets)
 	}
-	return []Finding{say(Critical, "a restore of the cluster is unfinished, so %s. %s", lacks, printable.Line(advice.Restoring(mark.Folder, mark.From).String()))}
+	return []Finding{findingf(Critical, "a restore of the cluster is unfinished, so %s. %s", lacks, printable.Line(advice.Restoring(mark.Folder, mark.From).String()))}
 }

@@ -16,18 +16,18 @@ import (
 // Nodes has a finding for each problem of nodes and agents. Those that differ only in their node share one.
 func Nodes(statuses []cluster.NodeStatus) (found []Finding) {
 	var names, lines []string
-	say := func(node, line string) { names, lines = append(names, node), append(lines, line) }
+	add := func(node, line string) { names, lines = append(names, node), append(lines, line) }
 	for _, n := range statuses {
 		switch {
 		case n.Agent == nil || n.Agent.Reason == "":
 		case n.Agent.State == cluster.AgentRefused:
-			say(n.Node, n.Agent.Reason)
+			add(n.Node, n.Agent.Reason)
 		default:
-			say(n.Node, fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s", n.Node, n.Agent.Reason))
+			add(n.Node, fmt.Sprintf("the agent of %s does not answer; if it is not running, nothing is replicated to that node: %s", n.Node, n.Agent.Reason))
 		}
 		explained := n.State == cluster.NodeUp && n.Problem == cluster.NodeNoAgent && n.Agent != nil && n.Agent.Reason != ""
 		if n.Problem != "" && !explained {
-			say(n.Node, fmt.Sprintf("%s is %s: %s", n.Node, n.State, n.Reason))
+			add(n.Node, fmt.Sprintf("%s is %s: %s", n.Node, n.State, n.Reason))
 		}
 	}
 	return each(Warning, advice.Once(names, lines))
@@ -42,7 +42,7 @@ func Warnings(all []cluster.NodeWarning) []Finding {
 	return each(Warning, advice.Once(names, lines))
 }
 
-// Contested says why members are left alone.
+// Contested says why the manager doesn't change some members.
 func Contested(members []cluster.ContestedMember) []Finding {
 	names, reasons := make([]string, len(members)), make([]string, len(members))
 	for i, m := range members {
@@ -64,24 +64,24 @@ func UsersBehind(reasons map[string]string) []Finding {
 // Saved says where diverged changes were saved, and how to see them.
 func Saved(all []cluster.SavedChanges) (found []Finding) {
 	for _, s := range all {
-		found = append(found, say(Note, "%v (%s). %v", s, Stamp(s.At), advice.Saved(s.Folder)))
+		found = append(found, findingf(Note, "%v (%s). %v", s, Stamp(s.At), advice.Saved(s.Folder)))
 	}
 	return found
 }
 
-// Bucket has what the janitor has found, and could not repair.
+// Bucket returns the problems that the janitor has found and could not repair, and possible losses.
 func Bucket(b cluster.BucketStatus) (found []Finding) {
 	if b.Hold != "" {
-		found = append(found, say(Critical, "%s is held: %s", b.Name, b.Hold))
+		found = append(found, findingf(Critical, "%s is held: %s", b.Name, b.Hold))
 	}
 	for _, problem := range b.Problems {
 		if problem != b.Hold {
-			found = append(found, say(Warning, "%s: %s", b.Name, problem))
+			found = append(found, findingf(Warning, "%s: %s", b.Name, problem))
 		}
 	}
 	found = append(append(found, Replicas(b)...), held(b)...)
 	if len(b.Kept) > 0 {
-		kept := say(Warning, "%s: %d vbuckets have diverged copies, with data that the active lacks; those copies are kept", b.Name, len(b.Kept))
+		kept := findingf(Warning, "%s: %d vbuckets have diverged copies, with data that the active lacks; those copies are kept", b.Name, len(b.Kept))
 		if len(b.KeptChanges) > 0 {
 			kept.Text += ": " + b.KeptChanges.String()
 		}
@@ -91,11 +91,12 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 	for _, loss := range b.Losses {
 		switch {
 		case loss.Emptied:
-			found = append(found, say(Critical, "%s: %s at %s. %s", b.Name, loss, Stamp(loss.Found), advice.Emptied(b.Name, lists.Ranges(loss.VBuckets))))
+			found = append(found, findingf(Critical, "%s: %s at %s. %s", b.Name, loss, Stamp(loss.Found), advice.Emptied(b.Name, lists.Ranges(loss.VBuckets))))
 		case loss.Reason != "":
-			found = append(found, say(Warning, "%s: %s (detected at %s)", b.Name, loss, Stamp(loss.Found)))
+			found = append(found, findingf(Warning, "%s: %s (detected at %s)", b.Name, loss, Stamp(loss.Found)))
 		default:
-			found = append(found, say(Warning, "%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)", b.Name, loss, Stamp(loss.Found)))
+			found = append(found, findingf(Warning, "%s: %s (detected at %s; every node that had these changes was killed, restarted with older files, or failed over)",
+				b.Name, loss, Stamp(loss.Found)))
 		}
 	}
 	return found
@@ -112,8 +113,8 @@ func Replicas(b cluster.BucketStatus) (found []Finding) {
 	return found
 }
 
-// Passes reports whether a vbucket is only held until its nodes answer again.
-func Passes(kind cluster.HoldKind) bool {
+// IsTemporary reports whether a vbucket is only held until its nodes answer again.
+func IsTemporary(kind cluster.HoldKind) bool {
 	return kind == cluster.HeldWaiting || kind == cluster.HeldUnknown
 }
 
@@ -129,25 +130,25 @@ func held(b cluster.BucketStatus) (found []Finding) {
 	var reasons []reason
 	vbs, first := map[reason][]string{}, map[reason]uint16{}
 	for _, h := range b.Held {
-		is := reason{h.Kind, cmp.Or(h.Cause, h.Reason)}
-		if vbs[is] == nil {
-			reasons, first[is] = append(reasons, is), h.VB
+		key := reason{h.Kind, cmp.Or(h.Cause, h.Reason)}
+		if vbs[key] == nil {
+			reasons, first[key] = append(reasons, key), h.VB
 		}
-		vbs[is] = append(vbs[is], fmt.Sprint(h.VB))
+		vbs[key] = append(vbs[key], fmt.Sprint(h.VB))
 	}
-	for i, is := range reasons {
+	for i, key := range reasons {
 		if i == shownReasons {
-			return append(found, say(Warning, "%s: … %d vbuckets are held in total", b.Name, len(b.Held)))
+			return append(found, findingf(Warning, "%s: … %d vbuckets are held in total", b.Name, len(b.Held)))
 		}
-		level, which := Critical, vbs[is]
-		if Passes(is.kind) {
+		level, which := Critical, vbs[key]
+		if IsTemporary(key.kind) {
 			level = Warning
 		}
-		f := say(level, "%s: %d vbuckets are held (%s): %s (vb %s)", b.Name, len(which), is.kind, is.text, FirstOf(which))
+		f := findingf(level, "%s: %d vbuckets are held (%s): %s (vb %s)", b.Name, len(which), key.kind, key.text, FirstOf(which))
 		if len(which) == 1 {
-			f = say(level, "%s: vb %s is held (%s): %s", b.Name, which[0], is.kind, is.text)
+			f = findingf(level, "%s: vb %s is held (%s): %s", b.Name, which[0], key.kind, key.text)
 		}
-		f.Example = &VBucket{b.Name, first[is]}
+		f.Example = &VBucket{b.Name, first[key]}
 		found = append(found, f)
 	}
 	return found
@@ -160,9 +161,9 @@ func Erasing(all []cluster.Erasing) (found []Finding) {
 		if e.Deleted {
 			what = "copies of this deleted bucket"
 		}
-		found = append(found, say(Note, "%s: %s still has %s; they will be deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
+		found = append(found, findingf(Note, "%s: %s still has %s; they will be deleted when the node returns", e.Bucket, strings.Join(e.Nodes, ", "), what))
 		if len(e.Serving) > 0 {
-			found = append(found, say(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
+			found = append(found, findingf(Warning, "%s: %s", e.Bucket, Unflushed(e.Serving)))
 		}
 	}
 	return found
@@ -175,29 +176,29 @@ func Unflushed(nodes []string) string {
 
 // Configuration says where the cluster differs from its configuration file.
 func Configuration(s client.Status) (found []Finding) {
-	is := s.Configuration
-	for _, b := range is.Missing {
+	config := s.Configuration
+	for _, b := range config.Missing {
 		if hasFinding(s.Status, b.Node) {
 			b.Reason = ""
 		}
-		found = append(found, say(Warning, "%s", b))
+		found = append(found, findingf(Warning, "%s", b))
 	}
-	if len(is.Errors) > 0 {
-		found = append(found, Finding{Level: Warning, Text: is.File + " has changes that were not applied:", Details: is.Errors})
+	if len(config.Errors) > 0 {
+		found = append(found, Finding{Level: Warning, Text: config.File + " has changes that were not applied:", Details: config.Errors})
 	}
-	for _, warning := range is.Expiring {
-		found = append(found, say(Warning, "%s: %s", is.File, warning))
+	for _, warning := range config.Expiring {
+		found = append(found, findingf(Warning, "%s: %s", config.File, warning))
 	}
-	if len(is.Restart) > 0 {
-		found = append(found, say(Note, "%s: changed, but needs a restart: %s", is.File, strings.Join(is.Restart, ", ")))
+	if len(config.Restart) > 0 {
+		found = append(found, findingf(Note, "%s: changed, but needs a restart: %s", config.File, strings.Join(config.Restart, ", ")))
 	}
-	for _, d := range is.Differences {
-		found = append(found, say(Note, "%s:%d: %s", is.File, d.Line, d.Text))
+	for _, d := range config.Differences {
+		found = append(found, findingf(Note, "%s:%d: %s", config.File, d.Line, d.Text))
 	}
 	return found
 }
 
-// hasFinding reports whether another finding says at length why a node is contested, or what is wrong with its agent.
+// hasFinding reports whether another finding already explains why a node is contested, or what is wrong with its agent.
 func hasFinding(s cluster.Status, node string) bool {
 	return slices.ContainsFunc(s.Contested, func(m cluster.ContestedMember) bool { return m.Node == node }) ||
 		slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.Node == node && n.Agent != nil && n.Agent.Reason != "" })

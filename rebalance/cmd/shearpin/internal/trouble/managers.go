@@ -21,19 +21,19 @@ func Managers(m *client.Managers) []Finding {
 	found := ManagerFailures(m)
 	for _, e := range m.Etcd {
 		if e.Outdated {
-			found = append(found, say(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
+			found = append(found, findingf(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
 		}
 	}
 	for _, node := range m.LostButAnswering { // not critical, or an address that is reused elsewhere would keep the cluster unhealthy
-		found = append(found, say(Warning, "%s was declared lost, but its address %s answers. If that is the old machine, turn it off and erase its disks: "+
+		found = append(found, findingf(Warning, "%s was declared lost, but its address %s answers. If that is the old machine, turn it off and erase its disks: "+
 			"clients that reach it read old data, and their writes are lost", node.Name, node.Addr))
 	}
 	if EtcdSize(m) > len(m.Etcd) {
-		found = append(found, say(Warning, "etcd has %d members (%s), but etcd.endpoints lists only %d. %s",
+		found = append(found, findingf(Warning, "etcd has %d members (%s), but etcd.endpoints lists only %d. %s",
 			len(m.EtcdPeers), strings.Join(m.EtcdPeers, ", "), len(m.Etcd), advice.EtcdUnlisted()))
 	}
 	if EtcdSize(m) == 2 {
-		found = append(found, say(Warning, "etcd has only two members, so losing either stops all managers"))
+		found = append(found, findingf(Warning, "etcd has only two members, so losing either stops all managers"))
 	}
 	return found
 }
@@ -47,26 +47,26 @@ func ManagerFailures(m *client.Managers) (found []Finding) {
 		return nil
 	}
 	if len(m.Etcd) == 0 {
-		found = append(found, say(Warning, "etcd and the standbys have not been checked yet"))
+		found = append(found, findingf(Warning, "etcd and the standbys have not been checked yet"))
 	}
 	if m.EmptyStore {
-		found = append(found, say(Critical, "the store in etcd has no buckets, but the agents reject this manager: the cluster may already have a leader. "+
+		found = append(found, findingf(Critical, "the store in etcd has no buckets, but the agents reject this manager: the cluster may already have a leader. "+
 			"Before you adopt any bucket, check etcd.endpoints and etcd.prefix, and make sure that no etcd member was wiped"))
 	}
 	if slices.ContainsFunc(m.Etcd, func(e client.EtcdMember) bool { return e.Full }) {
-		found = append(found, say(Critical, "etcd is full, so nothing can be changed, and no other manager could take over. %s", advice.EtcdFull()))
+		found = append(found, findingf(Critical, "etcd is full, so nothing can be changed, and no other manager could take over. %s", advice.EtcdFull()))
 	}
 	for _, e := range m.Etcd {
 		if e.Problem != "" && !e.Full {
-			found = append(found, say(Warning, "etcd member %s can't be used: %s", e.Endpoint, e.Problem))
+			found = append(found, findingf(Warning, "etcd member %s can't be used: %s", e.Endpoint, e.Problem))
 		}
 	}
 	if m.Missing > 0 {
-		found = append(found, say(Warning, "standbys are missing: %d of %d managers are running", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
+		found = append(found, findingf(Warning, "standbys are missing: %d of %d managers are running", 1+len(m.Standbys), 1+len(m.Standbys)+m.Missing))
 	}
 	for _, one := range append([]client.Manager{m.Leader}, m.Standbys...) {
 		if one.Unfit != "" {
-			found = append(found, say(Warning, "manager %s is not fit to lead: %s", one.Name, one.Unfit))
+			found = append(found, findingf(Warning, "manager %s is not fit to lead: %s", one.Name, one.Unfit))
 		}
 	}
 	return found

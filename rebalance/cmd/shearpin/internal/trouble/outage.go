@@ -12,7 +12,7 @@ import (
 
 // Outage says how clients are affected by nodes that are down. Its details list the consequences for each bucket.
 func Outage(s cluster.Status) []Finding {
-	names := missed(s)
+	names := goneWithCopies(s)
 	if len(names) == 0 {
 		return nil
 	}
@@ -20,54 +20,41 @@ func Outage(s cluster.Status) []Finding {
 	for _, b := range s.Buckets {
 		actives += conditions.Unreachable(s, b)
 	}
-	f := say(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
+	f := findingf(Critical, "With %s down, clients cannot use %s, and rebalances fail.", advice.And(names), Count(actives, "vbucket"))
 	f.Details, f.Example = consequences(s, names)
 	return []Finding{f}
 }
 
-// gone are the nodes that do not run. Maps can name one that was failed over too: some of its vbuckets may have been refused.
-func gone(s cluster.Status) (names []string) {
+// goneWithCopies returns the nodes that don't run, but are in a map. That may include one that was failed over, if that was refused for some vbuckets.
+func goneWithCopies(s cluster.Status) (names []string) {
 	for _, n := range s.Nodes {
-		if n.Gone() {
+		if n.Gone() && slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[n.Node] != cluster.CopyCount{} }) {
 			names = append(names, n.Node)
 		}
 	}
 	return names
 }
 
-// missed are the nodes that do not run and have copies.
-func missed(s cluster.Status) []string {
-	return slices.DeleteFunc(gone(s), func(name string) bool {
-		return !slices.ContainsFunc(s.Buckets, func(b cluster.BucketStatus) bool { return b.Map.Nodes[name] != (cluster.CopyCount{}) })
-	})
-}
-
-// apart returns a bucket's status without the problems that [Outage] already lists.
-func apart(s cluster.Status, b cluster.BucketStatus) cluster.BucketStatus {
-	_, rest := split(b, missed(s))
-	return rest
-}
-
-// split divides the problems of a bucket into those that nodes explain by being down, and the rest.
+// split divides the problems of a bucket into those that are caused by the nodes that are down, and the rest.
 func split(b cluster.BucketStatus, down []string) (explained, rest cluster.BucketStatus) {
 	explained, rest = cluster.BucketStatus{Name: b.Name}, b
 	if len(down) == 0 {
 		return explained, rest
 	}
-	names := func(text string) bool {
+	mentionsDown := func(text string) bool {
 		words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) })
 		return slices.ContainsFunc(words, func(word string) bool { return slices.Contains(down, word) })
 	}
 	rest.Problems, rest.Held = nil, nil
 	for _, problem := range b.Problems {
-		if problem != b.Hold && names(problem) {
+		if problem != b.Hold && mentionsDown(problem) {
 			explained.Problems = append(explained.Problems, problem)
 		} else {
 			rest.Problems = append(rest.Problems, problem)
 		}
 	}
 	for _, held := range b.Held {
-		if Passes(held.Kind) && names(held.Reason) {
+		if IsTemporary(held.Kind) && mentionsDown(held.Reason) {
 			explained.Held = append(explained.Held, held)
 		} else {
 			rest.Held = append(rest.Held, held)

@@ -20,7 +20,7 @@ type Level string
 const (
 	// Critical means that clients or data are affected now, or that nothing is repaired until somebody decides.
 	Critical Level = "critical"
-	// Warning means that the next fault may do harm, or that something did not go as it should.
+	// Warning means that the next fault may do harm, or that something has failed.
 	Warning Level = "warning"
 	// Note is not a problem, but explains what the cluster is doing.
 	Note Level = "note"
@@ -49,13 +49,13 @@ type VBucket struct {
 	VB     uint16 `json:"vb"`
 }
 
-func say(level Level, format string, args ...any) Finding {
+func findingf(level Level, format string, args ...any) Finding {
 	return Finding{Level: level, Text: fmt.Sprintf(format, args...)}
 }
 
 // counted is a finding about some vbuckets of a bucket.
 func counted(level Level, bucket string, vbuckets int, condition string) Finding {
-	f := say(level, "%s: %s %s", bucket, Count(vbuckets, "vbucket"), condition)
+	f := findingf(level, "%s: %s %s", bucket, Count(vbuckets, "vbucket"), condition)
 	f.vbuckets, f.condition = vbuckets, condition
 	return f
 }
@@ -65,20 +65,22 @@ func counted(level Level, bucket string, vbuckets int, condition string) Finding
 func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found []Finding) {
 	var all []Finding
 	buckets, vbuckets := map[string]int{}, map[string]int{}
+	down := goneWithCopies(s)
 	for _, b := range s.Buckets {
-		all = append(all, of(apart(s, b))...)
+		_, rest := split(b, down)
+		all = append(all, of(rest)...)
 	}
 	for _, f := range all {
 		buckets[f.condition]++
 		vbuckets[f.condition] += f.vbuckets
 	}
-	said := map[string]bool{}
+	reported := map[string]bool{}
 	for _, f := range all {
 		switch n := buckets[f.condition]; {
 		case f.condition == "" || n <= namedBuckets:
 			found = append(found, f)
-		case !said[f.condition]:
-			said[f.condition] = true
+		case !reported[f.condition]:
+			reported[f.condition] = true
 			found = append(found, counted(f.Level, Count(n, "bucket"), vbuckets[f.condition], f.condition))
 		}
 	}
@@ -109,7 +111,7 @@ type Report struct {
 // Of reads a whole status, and the replications that are not up. It also puts into sentences what the terminal shows in tables.
 func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r := Report{Findings: []Finding{}, Advice: append([]cluster.Remedy{}, Advice(s.Status)...)}
-	down, others := missed(s.Status), s.Status
+	down, others := goneWithCopies(s.Status), s.Status
 	others.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(down, n.Node) })
 	for _, outage := range Outage(s.Status) {
 		why := Nodes(slices.DeleteFunc(slices.Clone(s.Nodes), func(n cluster.NodeStatus) bool { return !slices.Contains(down, n.Node) }))
@@ -131,9 +133,9 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 		return append(found, Bucket(b)...)
 	})...)
 	if s.Maintenance != nil {
-		r.add(say(Note, "maintenance %s", Maintenance(*s.Maintenance)))
+		r.add(findingf(Note, "maintenance %s", Maintenance(*s.Maintenance)))
 	}
-	r.add(Healing(s.Status)...)
+	r.add(AutoFailoverActivity(s.Status)...)
 	r.add(Saved(s.Saved)...)
 	r.add(Restoring(s.Restoring)...)
 	r.add(slices.DeleteFunc(Backups(s.Buckets, time.Now()), func(f Finding) bool { return f.Level == Note })...)
@@ -180,22 +182,22 @@ func (r *Report) advise(all ...advice.Advice) {
 
 // nodes adds the findings for nodes that are down, have a problem, or were failed over.
 func (r *Report) nodes(s cluster.Status) {
-	givenUp := map[string]bool{}
+	failedOver := map[string]bool{}
 	for _, m := range s.Members {
-		if givenUp[m.Name] = m.Membership != cluster.Active; givenUp[m.Name] {
-			r.add(say(Note, "%s was failed over", m.Name))
+		if failedOver[m.Name] = m.Membership != cluster.Active; failedOver[m.Name] {
+			r.add(findingf(Note, "%s was failed over", m.Name))
 		}
 	}
 	byLevel := map[Level][]cluster.NodeStatus{}
 	for _, n := range s.Nodes {
 		level := Warning
 		switch {
-		case givenUp[n.Node]:
+		case failedOver[n.Node]:
 			level = Note
 		case n.State == cluster.NodeDown, n.Problem == cluster.NodeFull:
 			level = Critical
 		case n.State == cluster.NodeUnknown && n.Problem == "":
-			r.add(say(Warning, "%s has not answered yet", n.Node))
+			r.add(findingf(Warning, "%s has not answered yet", n.Node))
 		}
 		byLevel[level] = append(byLevel[level], n)
 	}
@@ -215,24 +217,24 @@ func (r *Report) replications(s cluster.Status, broken []cluster.ReplicationReco
 	}
 	broken = slices.DeleteFunc(slices.Clone(broken), func(b cluster.ReplicationRecord) bool { return down[b.Consumer] || down[b.Status.Producer] })
 	for _, b := range broken[:min(len(broken), shownReplications)] {
-		f := say(Warning, "%s: the replication from %s to %s is %s, so replicas fall behind", b.Bucket, b.Status.Producer, b.Consumer, b.Status.State)
+		f := findingf(Warning, "%s: the replication from %s to %s is %s, so replicas fall behind", b.Bucket, b.Status.Producer, b.Consumer, b.Status.State)
 		if err := b.Status.LastError; err != nil {
 			f.Cause = cluster.Causes(err)
 		}
 		r.add(f)
 	}
 	if len(broken) > shownReplications {
-		r.add(say(Warning, "… %d replications in total are not up", len(broken)))
+		r.add(findingf(Warning, "… %d replications in total are not up", len(broken)))
 	}
 }
 
 // rebalance says why vbuckets are not moving.
 func (r *Report) rebalance(s cluster.Status) {
 	if s.Progress != nil && s.Progress.Stuck != nil {
-		r.add(say(Warning, "the rebalance has made no progress since %s: %s", Stamp(s.Progress.Stuck.Since), s.Progress.Stuck))
+		r.add(findingf(Warning, "the rebalance has made no progress since %s: %s", Stamp(s.Progress.Stuck.Since), s.Progress.Stuck))
 	}
 	if s.State == cluster.Paused {
-		r.add(say(Note, "the rebalance is paused; nothing else can start meanwhile, not even the janitor"))
+		r.add(findingf(Note, "the rebalance is paused; nothing else can start meanwhile, not even the janitor"))
 		r.advise(advice.Paused())
 	}
 	if s.State != cluster.Idle {
@@ -243,7 +245,8 @@ func (r *Report) rebalance(s cluster.Status) {
 		moving += b.Map.Moving
 	}
 	// Other advice comes first, because a rebalance fails while its nodes are down.
-	free := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) && !slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
+	mayAdvise := len(r.Advice) == 0 && s.Retry == nil && !rebalancePending(s) &&
+		!slices.ContainsFunc(r.Findings, func(f Finding) bool { return f.Level == Critical })
 	last := s.LastReport
 	// Nodes that the last rebalance should have emptied would get vbuckets again from a rebalance that doesn't name them. After a graceful failover they
 	// are only active if somebody has added them back.
@@ -261,21 +264,21 @@ func (r *Report) rebalance(s cluster.Status) {
 		}
 		r.add(Finding{Level: level, Cause: last.Cause, Text: fmt.Sprintf("the last rebalance did not finish: %s at %s, after %d of %d moves",
 			last.Outcome, Stamp(last.Ended), last.Moves, last.MovesPlanned)})
-		if free {
+		if mayAdvise {
 			r.Advice = fixEngineFirst(last)
 		}
-		if free && leaving != nil {
+		if mayAdvise && leaving != nil {
 			r.advise(advice.Advice{Text: "To empty " + advice.And(leaving) + ", enter the same command again"})
-		} else if free {
+		} else if mayAdvise {
 			r.advise(advice.Unfinished())
 		}
 	case leaving != nil:
-		r.add(say(Note, "the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving)))
-	case moving > 0 && free:
-		r.add(say(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
+		r.add(findingf(Note, "the last rebalance moved vbuckets off %s; a rebalance that includes all nodes would move them back", advice.And(leaving)))
+	case moving > 0 && mayAdvise:
+		r.add(findingf(Note, "the cluster is not balanced: a rebalance would move %s", Count(moving, "vbucket")))
 		r.advise(advice.NotBalanced()...)
 	}
 	if s.Retry != nil && s.Retry.State == cluster.RetryPending {
-		r.add(say(Note, "the rebalance will be retried automatically at %s", Stamp(s.Retry.At)))
+		r.add(findingf(Note, "the rebalance will be retried automatically at %s", Stamp(s.Retry.At)))
 	}
 }

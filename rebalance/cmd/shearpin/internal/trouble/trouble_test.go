@@ -18,7 +18,7 @@ import (
 )
 
 // Each case has the JSON of a status, as far as it differs from that of a healthy cluster. n0=n1 is a replication that is down.
-func TestWhatIsSaidOfAStatus(t *testing.T) {
+func TestEachStatusHasItsFindingsAndAdvice(t *testing.T) {
 	const healthy = `{"state": "idle",
 		"members": [{"name": "n0", "membership": "active"}, {"name": "n1", "membership": "active"}],
 		"nodes": [{"node": "n0", "state": "up"}, {"node": "n1", "state": "up"}],

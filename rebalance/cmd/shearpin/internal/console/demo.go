@@ -6,7 +6,6 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
-	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
 // Summary prints the outcome of the demo: each rebalance with the causes of its failure, the results of the checks, and
@@ -39,14 +38,15 @@ func (c *Console) Summary(r *demo.Result) {
 	}
 	if h := r.Healing; h != nil {
 		fmt.Fprintf(&b, "Outage        after %s died, non-durable writes were unavailable for %.1f s, durable writes for %.1f s\n", h.Node, h.PlainSeconds, h.DurableSeconds)
-		fmt.Fprintf(&b, "Meanwhile     %d durable writes acknowledged, %d lost; %d non-durable writes acknowledged, %d lost\n", h.DurableWrites, h.DurableLost, h.PlainWrites, h.PlainLost)
+		fmt.Fprintf(&b, "Meanwhile     %d durable writes acknowledged, %d lost; %d non-durable writes acknowledged, %d lost\n",
+			h.DurableWrites, h.DurableLost, h.PlainWrites, h.PlainLost)
 	}
 	if r.Interrupted {
 		fmt.Fprintf(&b, "Writes        %d acknowledged, not checked\n", r.AckedWrites)
 		if r.Error != nil {
 			fmt.Fprintf(&b, "Result        %s\n", *r.Error)
 		}
-		c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
+		c.write(b.String())
 		return
 	}
 	fmt.Fprintf(&b, "Writes        %d acknowledged, %d lost\n", r.AckedWrites, r.LostWrites)
@@ -60,17 +60,5 @@ func (c *Console) Summary(r *demo.Result) {
 		fmt.Fprintf(&b, "Unexpected    %s\n", failure)
 	}
 	fmt.Fprintf(&b, "Result        %s, in %.1f s\n", r.Status, r.Seconds)
-	c.aside(func() { fmt.Fprint(c.out, printable.Text(b.String())) })
-}
-
-// Because returns a line for each cause, outermost first, each indented below the one that it explains.
-func Because(causes []string) []string {
-	lines := make([]string, len(causes))
-	for depth, cause := range causes {
-		if depth > 0 {
-			cause = strings.Repeat("  ", depth-1) + "└ because " + cause
-		}
-		lines[depth] = cause
-	}
-	return lines
+	c.write(b.String())
 }

@@ -18,9 +18,9 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 			what += fmt.Sprintf(", where the document %q belongs", e.Key)
 		}
 		fmt.Fprintf(w, "VBucket\t%s\n", what)
-		fmt.Fprintf(w, "Chain\t%s\n", chainText(e.Chain))
+		fmt.Fprintf(w, "Chain\t%s\n", chainText(e.Chain, " → "))
 		if e.Target != nil {
-			fmt.Fprintf(w, "Wanted at\t%s\n", chainText(e.Target))
+			fmt.Fprintf(w, "Wanted at\t%s\n", chainText(e.Target, " → "))
 		}
 		served := "yes"
 		if !e.Served {
@@ -33,37 +33,37 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 	})
 	c.table(func(w io.Writer) {
 		fmt.Fprint(w, "\nNODE\tSHOULD BE\tIS\tSEQNO\tBEHIND\tON DISK\tCHANGES COME FROM\tHISTORY\n")
-		for _, is := range e.Copies {
-			should := nobody(is.Role)
-			if is.Next != is.Role && e.Target != nil {
-				should += " → " + nobody(is.Next)
+		for _, vb := range e.Copies {
+			should := orDash(vb.Role)
+			if vb.Next != vb.Role && e.Target != nil {
+				should += " → " + orDash(vb.Next)
 			}
-			if is.Error != "" {
+			if vb.Error != "" {
 				state := "unknown"
-				if !is.DownSince.IsZero() {
-					state = "down since " + trouble.Stamp(is.DownSince)
+				if !vb.DownSince.IsZero() {
+					state = "down since " + trouble.Stamp(vb.DownSince)
 				}
-				fmt.Fprintf(w, "%s\t%s\t%s\t-\t-\t-\t-\t-\n", is.Node, should, state)
+				fmt.Fprintf(w, "%s\t%s\t%s\t-\t-\t-\t-\t-\n", vb.Node, should, state)
 				continue
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\n", is.Node, should, is.State, is.Seqno, is.Behind, is.Persisted, stream(is.Stream), history(is.History))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\n", vb.Node, should, vb.State, vb.Seqno, vb.Behind, vb.Persisted, stream(vb.Stream), history(vb.History))
 		}
 	})
 	for _, finding := range e.Findings {
 		c.Step("\n" + finding.Text)
 		for _, remedy := range finding.Remedies {
-			c.Step("  " + way(remedy))
+			c.Step("  " + remedyText(remedy))
 		}
 	}
 }
 
-// chainText is a chain with the active first: n0 → n1.
-func chainText(chain vbmap.Chain) string {
+// chainText lists the nodes of a chain, the active first.
+func chainText(chain vbmap.Chain, separator string) string {
 	names := make([]string, len(chain))
 	for i, node := range chain {
-		names[i] = nobody(node)
+		names[i] = orDash(node)
 	}
-	return strings.Join(names, " → ")
+	return strings.Join(names, separator)
 }
 
 func stream(s *rebalance.ExplainedStream) string {
@@ -112,10 +112,19 @@ func (c *Console) Verified(r rebalance.VerifyReport) {
 	}
 	for _, g := range order {
 		first := groups[g][0]
-		which := fmt.Sprintf("vb %d on %s", first.VB, nobody(first.Replica))
+		which := fmt.Sprintf("vb %d on %s", first.VB, orDash(first.Replica))
 		if more := len(groups[g]) - 1; more > 0 {
 			which += fmt.Sprintf(" and %d more like it", more)
 		}
 		c.Step(fmt.Sprintf("%s: %s; %s", which, first.Text, first.Consequence))
 	}
+}
+
+// Map prints the chain of every vbucket.
+func (c *Console) Map(m vbmap.Map) {
+	c.table(func(w io.Writer) {
+		for vb, chain := range m {
+			fmt.Fprintf(w, "%d\t%s\n", vb, chainText(chain, "\t"))
+		}
+	})
 }

@@ -1,0 +1,74 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"unicode/utf8"
+)
+
+// padding separates columns.
+const padding = 2
+
+// table aligns rows whose cells are separated by tabs.
+func (c *Console) table(write func(w io.Writer)) {
+	var rows strings.Builder
+	w := tabwriter.NewWriter(&rows, 0, 0, padding, ' ', 0)
+	write(w)
+	_ = w.Flush()
+	c.write(rows.String())
+}
+
+// fittedTable prints a table. On a terminal it leaves out the optional columns, in the given order, until the rest fits.
+func (c *Console) fittedTable(rows [][]string, optional ...string) {
+	width := func() (all int) {
+		for column := range rows[0] {
+			widest := 0
+			for _, row := range rows {
+				widest = max(widest, utf8.RuneCountInString(row[column]))
+			}
+			all += widest + padding
+		}
+		return all - padding
+	}
+	for _, title := range optional {
+		if column := slices.Index(rows[0], title); column >= 0 && c.terminal && width() > c.columns() {
+			for i := range rows {
+				rows[i] = slices.Delete(rows[i], column, column+1)
+			}
+		}
+	}
+	c.table(func(w io.Writer) {
+		for _, row := range rows {
+			fmt.Fprintln(w, strings.Join(row, "\t"))
+		}
+	})
+}
+
+// orDash fills an empty cell.
+func orDash(text string) string { return cmp.Or(text, "-") }
+
+// quoteIfNeeded quotes a text that could pass for more than one field, or that a terminal would interpret.
+func quoteIfNeeded(text string) string {
+	if strings.ContainsFunc(text, func(r rune) bool { return r == '=' || r == '"' || !strconv.IsPrint(r) }) {
+		return strconv.Quote(text)
+	}
+	return text
+}
+
+// size formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and configuration accept it.
+func size[N ~int64 | ~uint64](bytes N) string {
+	if bytes < 1024 {
+		return fmt.Sprintf("%d B", bytes)
+	}
+	amount, unit := float64(bytes), 0
+	for amount >= 1024 && unit < 5 {
+		amount /= 1024
+		unit++
+	}
+	return strings.TrimSuffix(fmt.Sprintf("%.1f", amount), ".0") + " " + "KMGTP"[unit-1:unit] + "iB"
+}
