@@ -38,10 +38,10 @@ type troubled struct {
 	documents documents
 }
 
-// slow is how often a command is repeated that takes a while itself.
+// slow is the polling interval for commands that take a while themselves.
 const slow = 100 * time.Millisecond
 
-// quiet is a manager whose janitor comes once at the start, and then only if something happens or somebody asks.
+// quiet configures a manager whose janitor runs once at the start, and then only after an event or on request.
 const quiet = "store: s.db\ncontrol: {socket: c.sock}\njanitor_interval: 1h\n"
 
 // newTroubled starts n0, n1, …, and a manager that knows the first of them and has a bucket with documents.
@@ -85,7 +85,7 @@ func (c *troubled) startNode(i int, addr string) *kvnode.Node {
 	return node
 }
 
-// startAgents puts an agent beside each node.
+// startAgents starts an agent for each node.
 func (c *troubled) startAgents() {
 	c.t.Helper()
 	for _, node := range c.nodes {
@@ -163,7 +163,7 @@ func (c *troubled) require(line string) {
 	require.NoError(c.t, err, printed)
 }
 
-// follow does what a text advises. The text must have the command as it is; known are the words in capitals, each with what it stands for.
+// follow does what a text advises. The text must have the command as it is; known has each placeholder, followed by its value.
 func (c *troubled) follow(text string, way advice.Advice, known ...string) {
 	c.t.Helper()
 	require.NotEmpty(c.t, way.Command)
@@ -171,7 +171,7 @@ func (c *troubled) follow(text string, way advice.Advice, known ...string) {
 	c.require(strings.NewReplacer(known...).Replace(way.Command))
 }
 
-// reads requires advice that no command can follow, or that the test follows itself.
+// reads requires that a text has some advice, but doesn't run its command.
 func (c *troubled) reads(text string, way advice.Advice) {
 	c.t.Helper()
 	if way.Command != "" {
@@ -202,7 +202,7 @@ func (c *troubled) says(line string, words ...string) (printed string) {
 	return printed
 }
 
-// connect is a connection to a node, past the manager.
+// connect connects directly to a node.
 func (c *troubled) connect(i int) *kv.Client {
 	c.t.Helper()
 	client, err := kv.Connect(c.t.Context(), kv.Endpoint{Node: c.nodes[i].Name(), Addr: c.nodes[i].Addr()}, "orders")
@@ -221,7 +221,7 @@ func (c *troubled) set(i int, vb uint16, documents int) {
 	}
 }
 
-// chains are the map.
+// chains returns the vbucket map.
 func (c *troubled) chains() (chains vbmap.Map) {
 	c.t.Helper()
 	ask(c.t, c.manager.Socket(), "/buckets/orders/map", &chains)

@@ -24,7 +24,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Each brings a cluster into trouble, does what it is advised, as it is printed, and loses nothing that was not named.
+// Each story causes a problem, follows the advice as printed, and requires that no data is lost without a warning.
 var stories = map[string]func(t *testing.T){
 	"a node is down": func(t *testing.T) {
 		c := newTroubled(t, 4, 3, 1)
@@ -536,7 +536,7 @@ func TestAdviceHelps(t *testing.T) {
 	}
 }
 
-// Whoever advises something new has to show that it helps.
+// New advice needs a story that shows that it helps.
 func TestAllAdviceIsTested(t *testing.T) {
 	parse := func(name string) *ast.File {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)

@@ -22,7 +22,7 @@ import (
 
 var replicated = flag.Int("agents.documents", 200, "how many documents of 16 KiB are replicated to count the bytes on the network")
 
-// cable leads to a process on another machine, so to speak: whoever is on the same machine does without.
+// cable is a proxy that stands for the network between two machines. Processes on the same machine bypass it.
 type cable struct {
 	net.Listener
 	to    string

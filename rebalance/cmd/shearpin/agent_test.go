@@ -23,8 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// On a loopback port every user of the machine commands the agent, with its engine's password behind it. On a socket only its owner
-// does, and a manager of the same user needs no other key.
+// On a loopback port any local user can command the agent, which has the engine's password. On a socket only its owner
+// can, and a manager that runs as the same user needs no other credentials.
 func TestOnlyItsOwnerOpensAnAgentsSocket(t *testing.T) {
 	node, err := kvnode.Start(kvnode.Options{Name: "n1"})
 	require.NoError(t, err)
@@ -64,7 +64,7 @@ func TestOnlyItsOwnerOpensAnAgentsSocket(t *testing.T) {
 	assert.Contains(t, agent.err.String(), "agent_open_to_all_users")
 }
 
-// An agent whose node and managers are away can be looked at, and reads its configuration again.
+// An agent whose node and managers are down can be monitored, and reads its configuration again.
 func TestAnAgentRunsWithoutAManager(t *testing.T) {
 	dir := t.TempDir()
 	file, up := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "up")

@@ -27,14 +27,14 @@ func TestMain(m *testing.M) {
 	testscript.Main(leakChecked{m}, map[string]func(){"shearpin": main})
 }
 
-// processors is the variable for how many threads of a process compute at the same time.
+// processors is the environment variable that limits the parallelism of a Go process.
 const processors = "GOMAXPROCS"
 
 // leakChecked fails if the tests leave goroutines behind.
 type leakChecked struct{ tests testscript.TestingM }
 
 func (l leakChecked) Run() int {
-	// Far more processes run here than there are processors, and waking threads for each costs more than it brings. While .ci/run looks
+	// Far more processes run here than there are processors, and waking threads for each costs more than it saves. While .ci/run looks
 	// for races, they run as they do elsewhere.
 	if os.Getenv(processors) == "" && os.Getenv("GORACE") == "" {
 		_ = os.Setenv(processors, "1") // for those that this one starts
@@ -97,7 +97,7 @@ func TestDefaultsOfTheFlags(t *testing.T) {
 	assert.Empty(t, cmd.Demo.Trace)
 }
 
-// A line means the same to the grammar of its command as to that of all commands.
+// The shortcut must not change the meaning of a command line.
 func TestOneCommandsGrammarParsesLikeTheWholeGrammar(t *testing.T) {
 	long.Only(t)
 	for _, line := range []string{

@@ -66,7 +66,7 @@ func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 }
 
 // A manager is killed at some moment of a rebalance, or frozen and woken up again. The next one finishes the rebalance, and no replication
-// is restarted. If it is an agent, the rebalance fails with that cause. At full size, that happens nine times each, and the test prints its
+// is restarted. If an agent is killed instead, the rebalance fails with that cause. At full size, that happens nine times each, and the test prints its
 // figures.
 func TestAProcessWithAgentsIsLostInARebalance(t *testing.T) {
 	faults, runs, size := []string{demo.KillAgent, demo.KillManager}, 1, []string{"--vbuckets", "128", "--docs", "500"}

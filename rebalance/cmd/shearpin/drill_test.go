@@ -218,7 +218,7 @@ func (d *drill) restoreStore(backup string) {
 	d.run("store restore %s", backup)
 }
 
-// transcript is what a command prints. It calls then, once, as soon as it has the text when.
+// transcript is what a command prints. Once the output contains the field when, it calls the field then.
 type transcript struct {
 	log
 

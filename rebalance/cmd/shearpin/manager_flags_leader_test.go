@@ -43,7 +43,7 @@ control: {socket: c.sock, listen: "127.0.0.1:1", token_file: token, tls: {certif
 	assert.Contains(t, throttle.out.String(), "7")
 }
 
-// During an outage of etcd nobody leads, and the log of a waiting manager says why.
+// During an outage of etcd nobody leads, and the log of a standby says why.
 func TestABugReportNeedsNoLeader(t *testing.T) {
 	member, err := etcdtest.Start()
 	require.NoError(t, err)

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 )
 
-// told is a rebalance with the given updates; with waits, it then continues until stop is called.
-func told(waits bool, stop error, updates ...client.Update) (handle rebalanceHandle, stops *int) {
+// scriptedRebalance is a rebalance with the given updates; with waits, it then continues until stop is called.
+func scriptedRebalance(waits bool, stop error, updates ...client.Update) (handle rebalanceHandle, stops *int) {
 	stops = new(int)
 	stopped := make(chan struct{})
 	return rebalanceHandle{
@@ -68,7 +68,7 @@ func TestTheExitStatusIsThatOfTheOutcome(t *testing.T) {
 		rebalance.Interrupted: exitFailed, rebalance.Partial: exitFailed,
 	} {
 		var out, errs bytes.Buffer
-		handle, _ := told(false, nil, ended(outcome))
+		handle, _ := scriptedRebalance(false, nil, ended(outcome))
 		assert.Equal(t, want, (&managerFlags{JSON: true}).show(handle, streams{out: &out, err: &errs}), outcome)
 		var report rebalance.Report
 		require.NoError(t, json.Unmarshal(out.Bytes(), &report), out.String())
@@ -78,18 +78,18 @@ func TestTheExitStatusIsThatOfTheOutcome(t *testing.T) {
 
 func TestAStreamThatEndsWithoutAReportIsAFailure(t *testing.T) {
 	var out, errs bytes.Buffer
-	handle, _ := told(false, nil)
+	handle, _ := scriptedRebalance(false, nil)
 	assert.Equal(t, exitFailed, (&managerFlags{}).show(handle, streams{out: &out, err: &errs}))
 	assert.Equal(t, "shearpin: the stream was cut\n", errs.String())
 
-	handle, _ = told(false, nil, client.Update{Problem: &client.Problem{Code: client.CodeFailed, Text: "nobody knows"}})
+	handle, _ = scriptedRebalance(false, nil, client.Update{Problem: &client.Problem{Code: client.CodeFailed, Text: "nobody knows"}})
 	assert.Equal(t, exitFailed, (&managerFlags{JSON: true}).show(handle, streams{out: &out, err: &errs}))
 	assert.Contains(t, out.String(), `{"error":{"code":"failed","text":"nobody knows"}}`)
 }
 
 func TestTheFirstSignalStopsTheRebalance(t *testing.T) {
 	var out, errs bytes.Buffer
-	handle, stops := told(true, nil, ended(rebalance.Stopped))
+	handle, stops := scriptedRebalance(true, nil, ended(rebalance.Stopped))
 	signals := make(chan os.Signal, 2)
 	signals <- os.Interrupt
 	assert.Equal(t, exitStopped, (&managerFlags{}).show(handle, streams{out: &out, err: &errs, signals: signals}))
@@ -99,7 +99,7 @@ func TestTheFirstSignalStopsTheRebalance(t *testing.T) {
 
 func TestTheSecondSignalQuits(t *testing.T) {
 	var out, errs bytes.Buffer
-	handle, _ := told(true, nil)
+	handle, _ := scriptedRebalance(true, nil)
 	signals := make(chan os.Signal, 2)
 	signals <- os.Interrupt
 	signals <- os.Interrupt
@@ -109,7 +109,7 @@ func TestTheSecondSignalQuits(t *testing.T) {
 
 func TestAFailedStopIsReported(t *testing.T) {
 	var out, errs bytes.Buffer
-	handle, _ := told(true, &client.UnreachableError{Where: "there", Err: errCut})
+	handle, _ := scriptedRebalance(true, &client.UnreachableError{Where: "there", Err: errCut})
 	signals := make(chan os.Signal, 2)
 	signals <- os.Interrupt
 	assert.Equal(t, exitUnreachable, (&managerFlags{}).show(handle, streams{out: &out, err: &errs, signals: signals}))

@@ -26,7 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// site is a cluster with one manager and a store file, as in docs/by-hand.md. Only the machines are played: each service is a
+// site is a cluster with one manager and a store file, as in docs/by-hand.md. Only the machines are simulated: each service is a
 // process on this one, and the page's addresses are never contacted.
 type site struct {
 	t        *testing.T
@@ -114,7 +114,7 @@ func (s *site) exists(name string) bool {
 	return err == nil
 }
 
-// startAgent starts the agent beside a node. It has certificates if the page has put some there.
+// startAgent starts the agent of a node. It has certificates if the page has put some there.
 func (s *site) startAgent(m *machine) {
 	s.t.Helper()
 	config := fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: agent.state", m.name, m.addr, m.agentAddr)

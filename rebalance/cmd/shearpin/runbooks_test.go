@@ -38,7 +38,7 @@ const (
 	withoutBackup = lostStoreFile + ", without a backup"
 )
 
-// troubles are what each runbook is for, by the heading above its commands.
+// troubles cause the problem that each runbook solves, by the heading above its commands.
 var troubles = map[string]func(s *site){
 	"Upgrade engines by hand": func(*site) {},
 
@@ -144,7 +144,7 @@ func readRunbooks(t *testing.T) []runbook {
 	return append(books, runbook{title: withoutBackup, lines: slices.DeleteFunc(slices.Clone(books[at].lines), restores)})
 }
 
-// Each runbook gets its trouble, and its commands end it as they are on the page, while clients write. No document is lost.
+// Each runbook's commands, as they are on the page, solve its problem while clients write. No document is lost.
 func TestRunbooks(t *testing.T) {
 	long.Only(t)
 	t.Parallel()

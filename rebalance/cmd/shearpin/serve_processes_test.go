@@ -26,7 +26,7 @@ func newProcesses(t *testing.T, options processes.Options) *processes.Site {
 	return site
 }
 
-// A manager that is killed leaves a store on which the next one goes on.
+// After a manager is killed, the next one continues with its store.
 func TestASecondManagerProcessSucceedsTheFirst(t *testing.T) {
 	long.Only(t)
 	site := newProcesses(t, processes.Options{})

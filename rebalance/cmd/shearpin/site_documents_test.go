@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// What the clusters of the runbooks and of the stories about advice have in common.
+// Helpers that the tests of runbooks and of advice share.
 
 // documents are those of the bucket "orders".
 type documents struct {

@@ -131,7 +131,7 @@ func TestWaitingForManagersIgnoresAnEarlierCheck(t *testing.T) {
 	assert.EqualValues(t, 3, asked.Load())
 }
 
-// What nodes and other users say ends up in errors too.
+// Errors may contain text from nodes and other users.
 func TestControlCharactersInErrorsAreEscaped(t *testing.T) {
 	var out bytes.Buffer
 	s := streams{out: &out, err: &out}

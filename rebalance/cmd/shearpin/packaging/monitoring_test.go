@@ -64,7 +64,7 @@ func TestTheQueriesOfTheDashboardAreValid(t *testing.T) {
 	promtool(t, "check", "rules", file)
 }
 
-// A query for a metric or label that doesn't exist is no error, only silent for ever. test/arch holds the manual's table against the code.
+// A query for a metric or label that doesn't exist doesn't fail, but never returns anything. test/arch compares the manual's table with the code.
 func TestOnlyMetricsThatExistAreUsed(t *testing.T) {
 	labels := map[string]string{}
 	for _, row := range regexp.MustCompile("(?m)^\\| `(shearpin_\\w+)` \\|([^|]*)\\|").FindAllStringSubmatch(read(t, top+"docs/monitoring.md"), -1) {

@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// top is that of the repository.
+// top is the root of the repository.
 const top = "../../../../"
 
 // scratch has what several tests need.

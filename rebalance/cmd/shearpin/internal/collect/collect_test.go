@@ -47,7 +47,7 @@ func says(text string, err error) func(context.Context, io.Writer) error {
 	}
 }
 
-// One part that hangs, even if it ignores that its time is over, costs its time and nothing else.
+// A part that hangs, even one that ignores its timeout, only delays the archive.
 func TestTheArchiveHasThePartsThatArriveInTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -105,7 +105,7 @@ func TestSecretsAreHiddenHoweverTheyAreWritten(t *testing.T) {
 	assert.Equal(t, "tiny things stay", string(hide([]byte("tiny things stay"))), "they are in too many words")
 }
 
-// A node that hangs does not keep the others from being heard.
+// A node that hangs does not prevent collecting from the others.
 func TestNodesThatHangAreNamed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := func(name string, stats func(ctx context.Context, bucket, group string, each func(key, value string)) error) collect.Node {

@@ -102,7 +102,7 @@ func TestAnInterruptedDemoIsNotShownAsFailed(t *testing.T) {
 	assert.Equal(t, "\nWrites        100 acknowledged, not checked\nResult        interrupted while loading documents\n", out.String())
 }
 
-// Names and reasons are whatever somebody has typed, and a terminal would do what they say.
+// Names and reasons are untrusted, and a terminal would interpret their escape sequences.
 func TestControlCharactersAreEscaped(t *testing.T) {
 	const name, shown = "caf\u00e9\x1b[2J\r\u009b1m\u202e\x7f", `café\x1b[2J\r\u009b1m\u202e\x7f`
 	var out bytes.Buffer

@@ -68,7 +68,7 @@ func TestARebalanceOnATerminalLeavesNoBar(t *testing.T) {
 	assert.Regexp(t, `\rRebalance abc failed: 2 of 4 moves in 1.50 s\n  rebalance aborted\n  └ because crash\n$`, shown)
 }
 
-// A move that has just begun has no step yet, and not every step waits for somebody.
+// A move that has just begun has no step yet, and not every step waits for a node.
 func TestAMoveIsShownAsFarAsItIsKnown(t *testing.T) {
 	move := rebalance.MoveStatus{Bucket: "orders", VB: 59, From: "n0", To: "n4"}
 	for _, c := range []struct {

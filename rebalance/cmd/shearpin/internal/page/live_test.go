@@ -22,7 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// What the page makes of its stream is tested in a browser, in the module test/web. A bubble fails if a goroutine is left over.
+// How the page shows its stream is tested in a browser, in the module test/web. A bubble fails if a goroutine is left over.
 
 // manager is a source whose name can change, and whose tree hangs.
 type manager struct {

@@ -124,7 +124,7 @@ func (s *site) lose() {
 	s.config.Store = store.NewMemory()
 }
 
-// recover requires that exactly the forecast vbuckets lose their document, and that the status tells them from the others. It returns their number.
+// recover requires that exactly the forecast vbuckets lose their document, and that the status names them. It returns their number.
 func (s *site) recover(forecast map[string]Bucket) (count int) {
 	require.NoError(s.t, Run(s.t.Context(), s.config, s.old, s.survivors))
 	s.config.Nodes = nil
