@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestCausesAreTheLayersInTheirOwnWords(t *testing.T) {
+func TestCausesListsEachLayerWithoutTheTextThatItWraps(t *testing.T) {
 	ended := &dcp.UnexpectedStreamEnd{VB: 17, AddOpaque: mcbp.Opaque{0xff, 0, 0x11, 0xff}, StreamOpaque: mcbp.Opaque{1}, Reason: mcbp.EndStateChanged}
 	err := &RebalanceError{Bucket: "orders", Err: &MoveError{
 		VB: 17, From: "n0", To: "n3", Step: StepStream,
@@ -46,7 +46,7 @@ func TestCausesOfOddErrors(t *testing.T) {
 	assert.Equal(t, []string{"preparing failed", "node n0", "EOF"}, Causes(one))
 }
 
-// silent is a layer without words.
+// silent wraps an error without adding any text.
 type silent struct{ err error }
 
 func (s silent) Error() string { return s.err.Error() }
@@ -69,20 +69,23 @@ func TestErrorTexts(t *testing.T) {
 		"move of vb 3 -→n1: EOF":                                                     &MoveError{VB: 3, To: "n1", Err: io.EOF},
 		"node n0: EOF":                                                               &NodeError{Node: "n0", Err: io.EOF},
 		"vb 3 has no active in its chain [- n1]":                                     &NoActive{VB: 3, Chain: vbmap.Chain{"", "n1"}},
-		`backfill n0→n1: status "does_not_exist" for 10s`:                            &EstimateError{Producer: "n0", Consumer: "n1", Status: "does_not_exist", Waited: 10 * time.Second},
-		"preparing failed on 2 nodes: node n0: EOF; the same for n1":                 &NodesError{Doing: "preparing", Failed: []*NodeError{{Node: "n0", Err: io.EOF}, {Node: "n1", Err: io.EOF}}},
 		"5 differences from the map: a; b; c; d; …":                                  &Leftovers{Problems: []string{"a", "b", "c", "d", "e"}},
 		"1 differences from the map: a":                                              &Leftovers{Problems: []string{"a"}},
 		`janitor could not repair "orders": EOF; EOF`:                                &JanitorError{Bucket: "orders", Errs: []error{io.EOF, io.EOF}},
 		`janitor could not repair "orders": EOF; EOF; EOF; EOF; … (5 in all)`:        &JanitorError{Bucket: "orders", Errs: []error{io.EOF, io.EOF, io.EOF, io.EOF, io.EOF}},
 		"step persist of vb 3 made no progress for 2m0s: waited for n1: persistence": &StepTimeout{VB: 3, Step: StepPersist, WaitedFor: "n1: persistence", Limit: 2 * time.Minute},
+
+		`backfill n0→n1: status "does_not_exist" for 10s`: &EstimateError{Producer: "n0", Consumer: "n1", Status: "does_not_exist", Waited: 10 * time.Second},
+		"preparing failed on 2 nodes: node n0: EOF; the same for n1": &NodesError{
+			Doing: "preparing", Failed: []*NodeError{{Node: "n0", Err: io.EOF}, {Node: "n1", Err: io.EOF}},
+		},
 	} {
 		assert.Equal(t, want, err.Error())
 	}
 }
 
-// A report is read by many at the same time: whoever asks it for its problem leaves it as it is.
-func TestTheProblemOfAReportIsAListOfItsOwn(t *testing.T) {
+// Several goroutines may read a report at the same time.
+func TestProblemDoesNotModifyTheReport(t *testing.T) {
 	failed, held := errors.New("n1 failed"), errors.New("vb 3 is left alone")
 	for name, problem := range map[string]func(errs []error, held map[uint16]error) error{
 		"janitor": func(errs []error, held map[uint16]error) error {

@@ -35,7 +35,7 @@ var askedBy = map[string][]string{
 	"engines.problem":  {"rebalance/internal/nodes/guard.go"},
 	"age.fact":         {"rebalance/internal/nodes/guard.go"},
 	"eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
-	"engines.LastSeen": {"rebalance/internal/orchestrator/node_edit.go"},
+	"engines.LastSeen": {"rebalance/internal/orchestrator/engine_check.go"},
 	"nodes.Adopt":      {"rebalance/internal/orchestrator/adopt.go"},
 	"nodes.Publish":    {"rebalance/cluster_parts.go"},
 	"commands.Send":    {"rebalance/cluster_parts.go"},

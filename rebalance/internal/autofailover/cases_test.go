@@ -35,7 +35,7 @@ func TestCases(t *testing.T) {
 		}
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			acting, watching := play(t, d, cluster.AutoFailoverOn), play(t, d, cluster.AutoFailoverWatch)
-			// Until something is done, the watch has to come to the same decisions.
+			// Until the first failover, the mode "watch" has to make the same decisions.
 			if !d.HasArg("acts") {
 				assert.Equal(t, untilFailover(acting), untilFailover(watching), d.Cmd)
 			}
@@ -67,7 +67,7 @@ type stage struct {
 	// pending are problems that the manager has not noticed yet, and flapping has the nodes that come and go, with their period.
 	pending  map[string]health.Node
 	flapping map[string]int
-	// asleep means that no manager runs. answer is that of the nodes to a check, and meanwhile a line that happens just before it is repeated.
+	// asleep means that no manager runs. answer is the nodes' answer to a check, and meanwhile a script line that runs just before the final check.
 	asleep            bool
 	answer, meanwhile string
 	// rebuilds is how each rebuild ends.
@@ -86,9 +86,9 @@ type stage struct {
 	placed []store.BucketDoc
 	waits  map[string]string
 
-	told     *cluster.AutoFailoverDecision
-	obstacle string
-	said     []string
+	announced *cluster.AutoFailoverDecision
+	obstacle  string
+	said      []string
 }
 
 func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) []string {
@@ -128,7 +128,7 @@ func play(t *testing.T, d *datadriven.TestData, mode cluster.AutoFailoverMode) [
 	}
 	require.Empty(t, script)
 	if d.HasArg("story") {
-		s.tell()
+		s.printIncidents()
 	}
 	return s.said
 }
@@ -289,13 +289,13 @@ func (s *stage) poll() {
 	if nodes := s.machine.observe(f); nodes != nil {
 		s.try(&attempt{nodes: nodes, basis: *f, seen: s.machine.outageSteps(nodes)})
 	}
-	if d := s.machine.decision; d != s.told && d != nil && d.Refused != "" {
+	if d := s.machine.decision; d != s.announced && d != nil && d.Refused != "" {
 		s.sayf("not %s: %s", strings.Join(d.Nodes, " "), d.Refused)
 		recordRefusal(&s.Healing, d, s.machine.outageSteps(d.Nodes))
-	} else if d != s.told && d != nil {
+	} else if d != s.announced && d != nil {
 		s.sayf("fail over %s", strings.Join(d.Nodes, " "))
 	}
-	s.told = s.machine.decision
+	s.announced = s.machine.decision
 	if why := s.refusalOver(); why != "" {
 		endRefusal(&s.Healing, s.At, why)
 	}
@@ -383,7 +383,7 @@ func (s *stage) try(a *attempt) {
 	s.machine.answered(a.nodes, err, s.At)
 }
 
-// check stands for the answers of the nodes.
+// check fakes the answers of the nodes.
 func (s *stage) check(nodes []string) error {
 	loss := func(since time.Time, inSync bool) error {
 		return &cluster.UnsafeFailover{Nodes: nodes, Incomplete: map[string][]cluster.PossibleLoss{"a": {{Since: since, InSync: inSync, VBuckets: []uint16{7}}}}}
@@ -451,8 +451,8 @@ func (s *stage) rebuild() {
 	rebalanceEnded(&s.Healing, report, true, s.schedule.ended(report))
 }
 
-// tell adds the incidents.
-func (s *stage) tell() {
+// printIncidents adds the incidents to the output.
+func (s *stage) printIncidents() {
 	doc := &catalog.ClusterDocument{Healing: s.Healing}
 	for _, m := range s.members {
 		if slices.ContainsFunc(s.Away, func(n node) bool { return n.Name == m.Name }) {

@@ -16,7 +16,7 @@ import (
 
 const size = 100
 
-// has is a node with copies of size bytes, a quota, and free disk space; nil if it doesn't tell.
+// has returns a node with copies of size bytes, a quota, and free disk space, which is nil if the node doesn't report it.
 func has(quota uint64, free *uint64, ejects health.Ejection, vbs ...uint16) Node {
 	n := Node{Copies: map[uint16]Size{}}
 	for _, vb := range vbs {
@@ -102,8 +102,8 @@ func TestBucketsShareTheDisk(t *testing.T) {
 	}
 }
 
-// Who doesn't answer makes the result unknown, also for the others that get its copies. What is certain all the same is said.
-func TestSilentNodes(t *testing.T) {
+// That includes the verdicts for the nodes that get its copies. A shortage that is certain is still reported.
+func TestANodeThatDoesNotAnswerMakesVerdictsUnknown(t *testing.T) {
 	b := moving(has(200, bytes(100), health.EjectsNothing, 2), has(200, bytes(100), health.EjectsNothing, 3))
 	delete(b.Nodes, "a")
 	for _, room := range Judge([]Bucket{b}) {
@@ -115,11 +115,13 @@ func TestSilentNodes(t *testing.T) {
 	for _, room := range Judge([]Bucket{b}) {
 		verdicts[room.Node+" "+string(room.Resource)] = room.Verdict
 	}
-	assert.Equal(t, map[string]cluster.RoomVerdict{"b memory": cluster.RoomUnknown, "b disk": cluster.RoomUnknown, "c memory": cluster.RoomShort, "c disk": cluster.RoomShort}, verdicts)
+	assert.Equal(t, map[string]cluster.RoomVerdict{
+		"b memory": cluster.RoomUnknown, "b disk": cluster.RoomUnknown, "c memory": cluster.RoomShort, "c disk": cluster.RoomShort,
+	}, verdicts)
 }
 
-// A node is short exactly if what it should have takes more than it can hold, and never if nothing comes to it.
-func TestShortMeansTooMuch(t *testing.T) {
+// A node that receives no copies is never short.
+func TestANodeIsShortExactlyIfItsFutureCopiesDoNotFit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names := []string{"a", "b", "c"}
 		chain := rapid.Custom(func(t *rapid.T) vbmap.Chain { return rapid.Permutation(names).Draw(t, "chain")[:2] })

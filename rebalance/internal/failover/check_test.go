@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A failover is urgent: it is refused only if it takes writes away from clients who have them.
-func TestAFailoverToFullNodes(t *testing.T) {
+// A failover is urgent: it is only refused if clients could write before it, but not afterwards.
+func TestAFailoverToFullNodesIsRefusedIfItWouldStopWrites(t *testing.T) {
 	docs := []store.BucketDoc{{Name: "orders", Map: vbmap.Map{{"works", "full"}, {"works", "full", "free"}, {"dead", "full"}, {"full", "works"}}}}
 	status := func(node string) cluster.NodeStatus {
 		switch node {

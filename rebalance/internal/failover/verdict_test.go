@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestVerdicts(t *testing.T) {
+func TestAFailoverIsRefusedUnlessItsLossesAreAccepted(t *testing.T) {
 	errHeld := errors.New("held")
 	last := map[string][]cluster.PossibleLoss{"orders": {{Since: cluster.Unwatched, InSync: true, VBuckets: []uint16{0}}}}
 	older := map[string][]cluster.PossibleLoss{"orders": {{Since: cluster.Unwatched, VBuckets: []uint16{0}}}}

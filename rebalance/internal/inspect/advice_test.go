@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// A failover is advised only where another node has a copy. Else it would be refused, or give up documents that a start brings back.
-func TestWhatToDoAboutNodesThatAreDown(t *testing.T) {
+// Otherwise the failover would be refused, or lose documents that starting the node would bring back.
+func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 	docs := []store.BucketDoc{
 		{Name: "orders", Map: vbmap.Map{{"n0", "n1"}, {"n1", "n2"}, {"n2", "n3"}, {"n3", "n0"}}},
 		{Name: "carts", Map: vbmap.Map{{"n4", ""}, {"", ""}}},
@@ -32,7 +32,10 @@ func TestWhatToDoAboutNodesThatAreDown(t *testing.T) {
 		{map[string]cluster.NodeProblem{"n4": cluster.NodeRefused}, []cluster.Remedy{{Text: `Start n4: no other node has a copy of vb 0 of "carts"`}}},
 		{
 			map[string]cluster.NodeProblem{"n0": cluster.NodeRefused, "n2": cluster.NodeUnreachable, "n4": cluster.NodeRefused},
-			[]cluster.Remedy{{Text: `Start n4: no other node has a copy of vb 0 of "carts"`}, {Text: "Start n0 and n2 again. If that takes too long, fail over to the replicas", Command: "shearpin failover n0 n2"}},
+			[]cluster.Remedy{
+				{Text: `Start n4: no other node has a copy of vb 0 of "carts"`},
+				{Text: "Start n0 and n2 again. If that takes too long, fail over to the replicas", Command: "shearpin failover n0 n2"},
+			},
 		},
 		{
 			map[string]cluster.NodeProblem{"n0": cluster.NodeRefused, "n1": cluster.NodeRefused, "n2": cluster.NodeRefused, "n3": cluster.NodeRefused},
@@ -72,8 +75,8 @@ func TestNoFailoverIsAdvisedFromANodeThatMayServeToASlowOne(t *testing.T) {
 	assert.Equal(t, "shearpin failover n0", advised(cluster.NodeRefused, "n1").Command, "n0 serves nothing")
 }
 
-// After a failover, status names the next step. A rebalance is advised only where it would build replicas.
-func TestWhatToDoAboutMissingCopies(t *testing.T) {
+// A rebalance is only advised if it would build replicas.
+func TestTheStatusAdvisesTheNextStepAfterAFailover(t *testing.T) {
 	whole, short, lost := vbmap.Map{{"n0", "n1"}}, vbmap.Map{{"n0", ""}}, vbmap.Map{{"", ""}, {"n0", ""}}
 	for name, c := range map[string]struct {
 		chains vbmap.Map
@@ -108,7 +111,8 @@ func TestWhatToDoAboutMissingCopies(t *testing.T) {
 				statuses = append(statuses, cluster.NodeStatus{Node: "n9", State: c.failed})
 			}
 			got := ""
-			for _, way := range adviceForMissingCopies([]store.BucketDoc{{Name: "orders", Replicas: 1, Map: c.chains, Servers: []string{"n0", "n1"}}}, members, statuses, c.held, func(string) bool { return true }) {
+			docs := []store.BucketDoc{{Name: "orders", Replicas: 1, Map: c.chains, Servers: []string{"n0", "n1"}}}
+			for _, way := range adviceForMissingCopies(docs, members, statuses, c.held, func(string) bool { return true }) {
 				got += way.Command
 			}
 			assert.Equal(t, c.want, got)
@@ -128,7 +132,7 @@ func TestNoRepeatedFailoverIsAdvisedWhileASurvivorRestarts(t *testing.T) {
 	assert.Equal(t, "shearpin add-back n9", ways[0].Command)
 }
 
-func TestANodeWithAFullDiskIsNotAdvisedBack(t *testing.T) {
+func TestAddBackIsNotAdvisedForANodeWithAFullDisk(t *testing.T) {
 	for want, active := range map[string][]string{"shearpin rebalance": {"n0", "n1"}, "shearpin nodes add NAME=HOST:PORT": {"n0"}} {
 		members := []cluster.Member{{Node: cluster.Node{Name: "n9"}, Membership: cluster.FailedOver}}
 		for _, node := range active {
@@ -142,7 +146,7 @@ func TestANodeWithAFullDiskIsNotAdvisedBack(t *testing.T) {
 	}
 }
 
-// withoutCopies returns the vbuckets that only nodes have, or nil.
+// withoutCopies returns the vbuckets that have no copy outside nodes, or nil.
 func withoutCopies(docs []store.BucketDoc, nodes []string) *cluster.UnsafeFailover {
 	lost := map[string][]uint16{}
 	for _, doc := range docs {

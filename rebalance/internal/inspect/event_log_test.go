@@ -84,7 +84,8 @@ func everyEvent() []cluster.Event {
 
 func everyReplicationEvent() []dcp.Event {
 	return []dcp.Event{
-		dcp.ConsumerStarted{}, dcp.ReplicationUp{}, dcp.ReplicationCrashed{}, dcp.ReplicationFenced{}, dcp.ReplicationGaveUp{}, dcp.StreamEnded{}, dcp.StreamLost{}, dcp.StreamHeld{},
+		dcp.ConsumerStarted{}, dcp.ReplicationUp{}, dcp.ReplicationCrashed{}, dcp.ReplicationFenced{},
+		dcp.ReplicationGaveUp{}, dcp.StreamEnded{}, dcp.StreamLost{}, dcp.StreamHeld{},
 	}
 }
 
@@ -155,7 +156,7 @@ func TestTheDocumentedEventTypes(t *testing.T) {
 	assert.Equal(t, written, documented)
 }
 
-// Whatever is added and read when: the log has the last events, without a gap, and no more than it has room for.
+// For any order of writes and reads, the log has the last events, without a gap, and no more than it has room for.
 func TestTheEventLogIsARing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.IntRange(1, 9).Draw(t, "size")

@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// factsOf is vb 1 of a bucket, with its active on n0 and a replica on "n 1", as all is well.
+// factsOf returns the facts of a healthy vb 1, with its active on n0 and a replica on "n 1".
 func factsOf() *vbucketFacts {
 	f := &vbucketFacts{
 		doc: store.BucketDoc{
@@ -32,17 +32,17 @@ func (f *vbucketFacts) heldFor(why error) {
 	f.manager.Repairs[f.doc.Name] = orchestrator.Repair{Bucket: cluster.JanitorBucketReport{Held: map[uint16]error{1: why}}}
 }
 
-// running is a rebalance of the bucket that has got so far.
+// running adds a running rebalance with this progress.
 func (f *vbucketFacts) running(p cluster.Progress) {
 	f.manager.State, f.manager.Running = cluster.Rebalancing, &orchestrator.Running{ID: "r1", Progress: p}
 }
 
-func TestWhatAnOperatorIsToldOfAVBucket(t *testing.T) {
+func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 	for name, c := range map[string]struct {
 		is func(f *vbucketFacts)
-		// found are the findings with the commands against them.
+		// found are the expected findings, with the commands that they advise.
 		found map[cluster.FindingCode][]string
-		lost  bool // for clients
+		lost  bool // clients can't use the vbucket
 	}{
 		"all is well": {is: func(*vbucketFacts) {}, found: map[cluster.FindingCode][]string{cluster.FoundInPlace: nil}},
 		"a node has joined": {
@@ -106,9 +106,13 @@ func TestWhatAnOperatorIsToldOfAVBucket(t *testing.T) {
 		"an old copy has more": {
 			is: func(f *vbucketFacts) {
 				f.copies = append(f.copies, cluster.ExplainedCopy{Node: "n2", State: "replica", Seqno: 11})
-				f.manager.Repairs["my orders"] = orchestrator.Repair{Bucket: cluster.JanitorBucketReport{KeptChanges: cluster.Divergence{{VB: 1, Node: "n2", Changes: 1, Missing: 3}}}}
+				kept := cluster.Divergence{{VB: 1, Node: "n2", Changes: 1, Missing: 3}}
+				f.manager.Repairs["my orders"] = orchestrator.Repair{Bucket: cluster.JanitorBucketReport{KeptChanges: kept}}
 			},
-			found: map[cluster.FindingCode][]string{cluster.FoundDiverged: {"shearpin add-back n2 --discard-diverged", "shearpin promote-kept 'my orders' n2 --vbuckets 1"}, cluster.FoundInPlace: nil},
+			found: map[cluster.FindingCode][]string{
+				cluster.FoundDiverged: {"shearpin add-back n2 --discard-diverged", "shearpin promote-kept 'my orders' n2 --vbuckets 1"},
+				cluster.FoundInPlace:  nil,
+			},
 		},
 		"too few nodes": {
 			is: func(f *vbucketFacts) {
@@ -120,7 +124,8 @@ func TestWhatAnOperatorIsToldOfAVBucket(t *testing.T) {
 			is: func(f *vbucketFacts) {
 				f.doc.Target = vbmap.Map{{"n 1", "n0"}, {"n2", "n0"}}
 				f.copies = append(f.copies, cluster.ExplainedCopy{Node: "n2", State: "replica"})
-				f.running(cluster.Progress{Bucket: "my orders", InFlight: []cluster.MoveStatus{{Bucket: "my orders", VB: 1, Step: cluster.StepBackfill, WaitingFor: "n2: backfill from n0"}}})
+				move := cluster.MoveStatus{Bucket: "my orders", VB: 1, Step: cluster.StepBackfill, WaitingFor: "n2: backfill from n0"}
+				f.running(cluster.Progress{Bucket: "my orders", InFlight: []cluster.MoveStatus{move}})
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundMoving: {"shearpin abort-move 'my orders' 1"}},
 		},

@@ -18,8 +18,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/progresstest"
 )
 
-// What was shown once is not taken back: a move that has done most and then fails leaves the fraction as it was.
-func TestTheFractionDoesNotFallWithAMove(t *testing.T) {
+func TestTheFractionDoesNotFallWhenANearlyDoneMoveFails(t *testing.T) {
 	a := diaryOf(4)
 	a.Began(0, a.at)
 	a.Stepped(0, cluster.StepPersist, "", a.at)
@@ -33,7 +32,7 @@ func TestTheFractionDoesNotFallWithAMove(t *testing.T) {
 	assert.InDelta(t, 0.45, a.View(a.at).Fraction, 1e-9)
 }
 
-// diary is a machine with a time of its own.
+// diary is a machine with a fake clock.
 type diary struct {
 	*Machine
 	at time.Time
@@ -44,7 +43,7 @@ func newDiary(stuckAfter time.Duration) *diary {
 	return &diary{New(stuckAfter, at), at}
 }
 
-// diaryOf is that of a rebalance of one bucket with so many moves, none of which has begun.
+// diaryOf returns the machine of a rebalance of one bucket with this many moves, none of which has begun.
 func diaryOf(moves int) *diary {
 	a := newDiary(time.Hour)
 	a.Listed(1, a.at)
@@ -64,7 +63,7 @@ func (a *diary) wait(d time.Duration) (changes int) {
 	return changes
 }
 
-// plansOf is n moves of actives from n0 to n1, and every other one builds a replica on n2 too.
+// plansOf returns n moves of actives from n0 to n1. Every other one also builds a replica on n2.
 func plansOf(n int) []move.Plan {
 	plans := make([]move.Plan, n)
 	for vb := range plans {
@@ -73,9 +72,12 @@ func plansOf(n int) []move.Plan {
 	return plans
 }
 
-// Whatever comes, in whatever order: progress stays between 0 and 1, never falls, and no number is none.
-func TestProgressIsPlausibleWhateverComes(t *testing.T) {
-	steps := []cluster.Step{cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepTakeover, cluster.StepCommit, cluster.StepDelete}
+// Progress stays between 0 and 1, never falls, and has no NaN.
+func TestProgressIsPlausibleForAnyOrderOfEvents(t *testing.T) {
+	steps := []cluster.Step{
+		cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist,
+		cluster.StepTopology, cluster.StepTakeover, cluster.StepCommit, cluster.StepDelete,
+	}
 	rapid.Check(t, func(t *rapid.T) {
 		a := newDiary(time.Duration(rapid.IntRange(1, 100).Draw(t, "stuck after")) * time.Second)
 		vb := func() uint16 { return uint16(rapid.IntRange(0, 4).Draw(t, "vb")) }
@@ -138,8 +140,8 @@ func TestProgressIsPlausibleWhateverComes(t *testing.T) {
 	})
 }
 
-// run simulates a rebalance of equal moves that take length each, a few at a time. look sees the progress every second, and
-// how much time is really left.
+// run simulates a rebalance of equal moves that take length each, a few at a time. Every second, it calls look with the progress and
+// the time that is really left.
 func (a *diary) run(moves, atATime int, length time.Duration, look func(left time.Duration, p cluster.Progress)) {
 	a.Listed(1, a.at)
 	a.BucketBegan("orders", a.at)
@@ -161,8 +163,8 @@ func (a *diary) run(moves, atATime int, length time.Duration, look func(left tim
 	}
 }
 
-// The estimate is near the truth as soon as there is one, and there is one before a tenth is done.
-func TestTheEstimateIsHonest(t *testing.T) {
+// There is an estimate before a tenth of the moves are done, and even the first one is close.
+func TestTheEstimateComesEarlyAndIsAccurate(t *testing.T) {
 	for _, length := range []time.Duration{time.Second, 7 * time.Second, 40 * time.Second} {
 		first := time.Duration(0)
 		a := newDiary(time.Hour)
@@ -175,7 +177,7 @@ func TestTheEstimateIsHonest(t *testing.T) {
 			if first == 0 {
 				first = all - left
 			}
-			// Between two ends of moves nothing is heard, so it can be wrong by the length of one in the time that is looked back on.
+			// Nothing is reported between the ends of two moves, so the error may be the length of one move per rate window.
 			off := (p.Remaining - left).Abs()
 			assert.LessOrEqual(t, off, left*2/5+3*length, "%v are left, %v are estimated", left, p.Remaining)
 		})
@@ -184,8 +186,8 @@ func TestTheEstimateIsHonest(t *testing.T) {
 	}
 }
 
-// What is not known is said to be unknown: at first, with a bucket that is not planned, while nothing advances, in a pause.
-func TestTheEstimateIsUnknownWhenItIs(t *testing.T) {
+// There is no estimate at the start, while a bucket is not planned, while nothing advances, and during a pause.
+func TestThereIsNoEstimateWithoutABasis(t *testing.T) {
 	unknown := func(a *diary) {
 		t.Helper()
 		p := a.View(a.at)
@@ -234,7 +236,7 @@ func TestTheEstimateIsUnknownWhenItIs(t *testing.T) {
 	assert.Zero(t, p.Remaining)
 }
 
-// An aborted move is work that need not be done any more, even if nothing else has been done yet.
+// An aborted move counts as finished work, even if nothing else has been done yet.
 func TestAnAbortedMoveLeavesAnEstimate(t *testing.T) {
 	a := diaryOf(4)
 	a.Began(0, a.at)
@@ -270,8 +272,8 @@ func TestTheSlowerOfMovesAndItemsDecides(t *testing.T) {
 	assert.Equal(t, cluster.Amount{Done: 150, Total: 10_150, Known: cluster.Counted}, p.Items)
 }
 
-// Items are a tri-state: unknown is unknown, and what is known of some only is a lower bound.
-func TestItemsAreATriState(t *testing.T) {
+// A partial count is a lower bound.
+func TestItemsAreUncountedPartlyCountedOrCounted(t *testing.T) {
 	a := diaryOf(4) // six copies: 1, 1 2, 1, 1 2
 	items := func() cluster.Amount { return a.View(a.at).Items }
 	assert.Equal(t, cluster.Amount{Known: cluster.Uncounted}, items())
@@ -302,8 +304,7 @@ func TestItemsAreATriState(t *testing.T) {
 	assert.Equal(t, cluster.Amount{Done: 130, Total: 250, Known: cluster.PartlyCounted}, items())
 }
 
-// What copies lack is the active's documents without those that they have.
-func TestWhatCopiesNeed(t *testing.T) {
+func TestACopyNeedsTheActivesDocumentsMinusItsOwn(t *testing.T) {
 	plans := plansOf(2)
 	copies := func(items ...uint64) workercmd.Copies {
 		a := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}}
@@ -350,7 +351,7 @@ func TestHistory_30_ARebalanceWithoutProgressIsReportedAsStuck(t *testing.T) {
 			assert.Zero(t, a.wait(threshold-time.Second))
 			assert.Nil(t, a.View(a.at).Stuck)
 			assert.Equal(t, 1, a.wait(time.Second))
-			for range 3 { // it stays, also when nodes answer what they answered before
+			for range 3 { // it stays stuck if the nodes repeat their answers
 				stuck := a.View(a.at).Stuck
 				require.NotNil(t, stuck)
 				assert.Equal(t, last, stuck.Since)
@@ -394,8 +395,7 @@ func TestHistory_30_ARebalanceWithoutProgressIsReportedAsStuck(t *testing.T) {
 	})
 }
 
-// A report has of each move what is known of it.
-func TestTheReportOfABucket(t *testing.T) {
+func TestABucketsReportDescribesEachMove(t *testing.T) {
 	a := diaryOf(7)
 	for vb := range uint16(6) {
 		a.Began(vb, a.at)
@@ -435,7 +435,7 @@ func TestTheReportOfABucket(t *testing.T) {
 	assert.Equal(t, cluster.StepSummary{Count: 1, Total: 5, Average: 5, Longest: 5}, b.Move)
 }
 
-// Of very many moves a report lists what went wrong and what was slow, whatever buckets they are in.
+// If there are too many moves, a report lists the failed and the slowest ones, across all buckets.
 func TestAReportIsBounded(t *testing.T) {
 	const each = listedMoves/2 + 50
 	report := cluster.Report{Buckets: make([]cluster.BucketReport, 2)}
@@ -460,7 +460,7 @@ func TestAReportIsBounded(t *testing.T) {
 	}
 }
 
-// Moves that were let through before the limit was reached are much faster than those to come.
+// The moves that started before the throttle's limit was reached are much faster than the later ones.
 func TestAThrottledRebalanceTakesAsLongAsItsThrottleSays(t *testing.T) {
 	a := diaryOf(10)
 	a.Throttle = cluster.Throttle{BytesPerSecond: 100}

@@ -24,9 +24,9 @@ func listed(docs []Document) iter.Seq2[Document, error] {
 	}
 }
 
-// told is what a copy sends of a history: up to some seqno only the latest versions, as they are on its disk, and without the
-// deletions that it has forgotten; then all of it.
-func told(history []Document, disk, purged uint64) (sent []Document) {
+// streamOf returns the documents that a copy streams for a history. Up to some seqno they come from disk, deduplicated and without purged
+// deletions; after that, every change is sent.
+func streamOf(history []Document, disk, purged uint64) (sent []Document) {
 	last := map[string]uint64{}
 	for _, d := range history {
 		if d.Seqno <= disk {
@@ -41,8 +41,8 @@ func told(history []Document, disk, purged uint64) (sent []Document) {
 	return sent
 }
 
-// Copies of one history are equal, however much of it each has forgotten. A document that is missing, other or too much is found.
-func TestCopiesAreComparedWhateverTheyHaveForgotten(t *testing.T) {
+// Copies of one history are equal, however much each has deduplicated or purged. A missing, different or extra document is found.
+func TestDeduplicationAndPurgingAreNoDifference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var history []Document
 		for i := range rapid.IntRange(1, 40).Draw(t, "writes") {
@@ -53,7 +53,7 @@ func TestCopiesAreComparedWhateverTheyHaveForgotten(t *testing.T) {
 		copied := func(name string) (sent []Document, purged uint64) {
 			disk := rapid.Uint64Range(0, end).Draw(t, name+" on disk")
 			purged = rapid.Uint64Range(0, disk).Draw(t, name+" purged")
-			return told(history, disk, purged), purged
+			return streamOf(history, disk, purged), purged
 		}
 		active, purgedActive := copied("active")
 		replica, purgedReplica := copied("replica")

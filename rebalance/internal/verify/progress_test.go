@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// seen is one look at vb 0 with its active on a and a replica on b.
+// seen returns one poll of vb 0, with its active on a and a replica on b.
 func seen(active, replica workercmd.Copy) Poll {
 	node := func(c workercmd.Copy) workercmd.Copies {
 		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: c}, Streams: map[uint16]string{0: "a"}}
