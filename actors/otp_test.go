@@ -140,7 +140,9 @@ var starts = []starting{
 	}},
 }
 
-func inStarter(f func(*actors.Context, actors.Process, []actors.StartOption) (*actors.PID, actors.Ref, error)) func(testing.TB, *actors.PID, actors.Process, ...actors.StartOption) (*actors.PID, actors.Ref, error) {
+func inStarter(
+	f func(*actors.Context, actors.Process, []actors.StartOption) (*actors.PID, actors.Ref, error),
+) func(testing.TB, *actors.PID, actors.Process, ...actors.StartOption) (*actors.PID, actors.Ref, error) {
 	return func(t testing.TB, starter *actors.PID, impl actors.Process, opts ...actors.StartOption) (pid *actors.PID, ref actors.Ref, err error) {
 		t.Helper()
 		actortest.Do(t, starter, func(c *actors.Context) error {

@@ -413,7 +413,10 @@ func playManager(p *player) (func(event), func() string) {
 		case callReplicator:
 			var changes []string
 			for _, c := range e.changes {
-				changes = append(changes, fmt.Sprintf("%s %d", [...]string{opAdd: "add", opClose: "close", opTakeover: "takeover", opResume: "resume", opResumeTakeover: "takeover", opRollBack: "roll back"}[c.Kind], c.VB))
+				names := [...]string{
+					opAdd: "add", opClose: "close", opTakeover: "takeover", opResume: "resume", opResumeTakeover: "takeover", opRollBack: "roll back",
+				}
+				changes = append(changes, fmt.Sprintf("%s %d", names[c.Kind], c.VB))
 			}
 			p.sayf("to %s: %s", connectionWord(e.key), strings.Join(changes, ", "))
 		case answerManager:

@@ -90,7 +90,10 @@ type (
 )
 
 func newNaiveWorld() *naiveWorld {
-	return &naiveWorld{now: epoch, plans: newPlans(), alive: map[string]*naiveProc{}, left: map[string]bool{}, early: map[string]bool{}, vague: map[string]bool{}, lost: map[string]bool{}, together: map[string]bool{}}
+	return &naiveWorld{
+		now: epoch, plans: newPlans(), alive: map[string]*naiveProc{},
+		left: map[string]bool{}, early: map[string]bool{}, vague: map[string]bool{}, lost: map[string]bool{}, together: map[string]bool{},
+	}
 }
 
 func (w *naiveWorld) answer(call int, p *naiveProc, err error) {

@@ -188,7 +188,8 @@ const (
 
 func (k opKind) String() string {
 	return name(k, "boot", "die", "exit", "kill", "stop", "unlink", "signal", "StartChild", "StartChildWith", "TerminateChild",
-		"TerminateChild(pid)", "WhichChild", "WhichChild(pid)", "GetChildSpec", "GetChildSpec(pid)", "RestartChild", "DeleteChild", "plan", "usual", "StartChild(faulty)", "turns", "rest", "advance", "settle")
+		"TerminateChild(pid)", "WhichChild", "WhichChild(pid)", "GetChildSpec", "GetChildSpec(pid)", "RestartChild", "DeleteChild",
+		"plan", "usual", "StartChild(faulty)", "turns", "rest", "advance", "settle")
 }
 
 // op is one event of a story.

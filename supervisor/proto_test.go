@@ -112,7 +112,9 @@ func TestActorsStartAndStopInOrderUnderRestForOne(t *testing.T) {
 				f.note("event")
 			}
 		})
-		sup := f.start(supervisor.Spec{Strategy: supervisor.RestForOne, Children: []supervisor.ChildSpec{f.child("a", nil), f.child("b", nil), f.child("c", nil), f.child("d", nil)}})
+		sup := f.start(supervisor.Spec{Strategy: supervisor.RestForOne, Children: []supervisor.ChildSpec{
+			f.child("a", nil), f.child("b", nil), f.child("c", nil), f.child("d", nil),
+		}})
 		assert.Equal(t, []string{"start a", "start b", "start c", "start d"}, f.noted())
 		f.tell("b", panics)
 		assert.Equal(t, []string{"stop b", "event", "stop d", "stop c", "start b", "start c", "start d"}, f.noted())

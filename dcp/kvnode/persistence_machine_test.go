@@ -239,7 +239,8 @@ func TestTheDiskHasTheCopyAsItWas(t *testing.T) {
 		b.flusher = newFlusher(b, file, newPace(0))
 		m := &flushing{b: b, v: newVBucket(b, 7, mcbp.VBucketReplica), file: file, past: map[uint64]image{}}
 		t.Repeat(map[string]func(*rapid.T){
-			"write": m.write, "write again": m.write, "drop collection": m.dropCollection, "prepare": m.prepare, "end": m.end, "marker": m.marker, "rollback": m.rollback, "state": m.state,
+			"write": m.write, "write again": m.write, "drop collection": m.dropCollection, "prepare": m.prepare, "end": m.end,
+			"marker": m.marker, "rollback": m.rollback, "state": m.state,
 			"capture": m.capture, "arrive": m.arrive, "crash": m.crash, "": m.check,
 		})
 	})

@@ -22,12 +22,16 @@ func allLayouts() map[string]Frame {
 		"stream request answer": StreamRequestAnswer{
 			Opaque: x, Log: []FailoverEntry{{UUID: 1, Seqno: 2}, {UUID: 3}},
 		}.Append(nil),
-		"rollback":          StreamRequestAnswer{Opaque: x, Status: StatusRollback, Rollback: 9}.Append(nil),
-		"stream end":        StreamEnd{VBucket: 7, Opaque: x, Reason: EndStateChanged}.Append(nil),
-		"marker v1":         SnapshotMarker{VBucket: 7, Opaque: x, Start: 1, End: 2, Flags: 3}.Append(nil),
-		"marker v2.0":       SnapshotMarker{VBucket: 7, Opaque: x, Version: MarkerV20, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5}.Append(nil),
-		"marker v2.2":       SnapshotMarker{VBucket: 7, Opaque: x, Version: MarkerV22, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5, Purge: 6, HighPrepared: 7}.Append(nil),
-		"mutation":          (&Mutation{VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5, LockTime: 6, NRU: 7, Key: []byte("k"), Value: []byte("v")}).Append(nil),
+		"rollback":    StreamRequestAnswer{Opaque: x, Status: StatusRollback, Rollback: 9}.Append(nil),
+		"stream end":  StreamEnd{VBucket: 7, Opaque: x, Reason: EndStateChanged}.Append(nil),
+		"marker v1":   SnapshotMarker{VBucket: 7, Opaque: x, Start: 1, End: 2, Flags: 3}.Append(nil),
+		"marker v2.0": SnapshotMarker{VBucket: 7, Opaque: x, Version: MarkerV20, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5}.Append(nil),
+		"marker v2.2": SnapshotMarker{
+			VBucket: 7, Opaque: x, Version: MarkerV22, Start: 1, End: 2, Flags: 3, MaxVisible: 4, HighCompleted: 5, Purge: 6, HighPrepared: 7,
+		}.Append(nil),
+		"mutation": (&Mutation{
+			VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Flags: 4, Expiration: 5, LockTime: 6, NRU: 7, Key: []byte("k"), Value: []byte("v"),
+		}).Append(nil),
 		"deletion v1":       (&Deletion{VBucket: 7, Opaque: x, CAS: 1, BySeqno: 2, RevSeqno: 3, Key: []byte("k")}).Append(nil),
 		"deletion v2":       (&Deletion{VBucket: 7, Opaque: x, Version: DeletionV2, CAS: 1, BySeqno: 2, RevSeqno: 3, DeleteTime: 4, Key: []byte("k")}).Append(nil),
 		"expiration":        (&Deletion{VBucket: 7, Opaque: x, Version: DeletionByExpiry, CAS: 1, BySeqno: 2, RevSeqno: 3, DeleteTime: 4, Key: []byte("k")}).Append(nil),

@@ -15,7 +15,10 @@ import (
 // returns effects, so that it can be explored, simulated and fuzzed exactly as it is shipped. That applies to these
 // packages, to files named after a machine or a decision, and to all methods of types declared in such files. They use
 // no socket, file, clock, lock, logger or goroutine, and no randomness except from a given seed.
-var purePackages = []string{"dcp/mcbp", "dcp/kvnode/internal/subdoc", "rebalance/vbmap", "rebalance/schedule", "rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync"}
+var purePackages = []string{
+	"dcp/mcbp", "dcp/kvnode/internal/subdoc", "rebalance/vbmap", "rebalance/schedule",
+	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync",
+}
 
 // impure are packages that decisions must not use.
 var impure = []string{

@@ -98,7 +98,8 @@ func newHealingSite(b *testing.B) *healingSite {
 		s.victim.addr = node.Addr
 		s.victim.start()
 		file := s.path("agent-" + node.Name + ".yaml")
-		require.NoError(b, os.WriteFile(file, fmt.Appendf(nil, "{node: %s, engine: %q, listen: %q, state: %[1]s.state, credentials: {user: %[4]q, password_env: SHEARPIN_PASSWORD}}",
+		require.NoError(b, os.WriteFile(file, fmt.Appendf(nil,
+			"{node: %s, engine: %q, listen: %q, state: %[1]s.state, credentials: {user: %[4]q, password_env: SHEARPIN_PASSWORD}}",
 			node.Name, node.Addr, node.Agent, user), 0o600))
 		s.agent = s.shearpin("agent-"+node.Name, "agent", "--config", file)
 		s.agent.start()

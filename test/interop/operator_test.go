@@ -323,7 +323,8 @@ func (o *operator) argument(word string) bool {
 }
 
 // warningText is a sentence such as: 12 vbuckets (0-9, 12, 15) may lack changes made since 2026-12-21 03:12:05.
-var warningText = regexp.MustCompile(`(?:\d+ vbuckets \(([^)]*)\)|vb (\d+)) (?:may lack changes made since (?:(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)|an unknown time)|lost all documents)`)
+var warningText = regexp.MustCompile(`(?:\d+ vbuckets \(([^)]*)\)|vb (\d+)) ` +
+	`(?:may lack changes made since (?:(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)|an unknown time)|lost all documents)`)
 
 // listen notes the vbuckets that a text names as possibly lacking changes.
 func (o *operator) listen(text string) {

@@ -24,8 +24,9 @@ import (
 )
 
 var (
-	allPairs      = flag.Bool("pairs", false, "try every pair of faults, with one replica and with two")
-	pairsLevel    = flag.Int("pairs.level", int(gocb.DurabilityLevelMajority), "the durability level of the writes: 1 majority, 2 majority and on the active's disk, 3 on the disks of a majority")
+	allPairs   = flag.Bool("pairs", false, "try every pair of faults, with one replica and with two")
+	pairsLevel = flag.Int("pairs.level", int(gocb.DurabilityLevelMajority),
+		"the durability level of the writes: 1 majority, 2 majority and on the active's disk, 3 on the disks of a majority")
 	betweenFaults = flag.Int64("pairs.writes", 300, "how many writes are acknowledged between two faults")
 )
 

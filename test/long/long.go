@@ -1,5 +1,6 @@
-// Package long tells tests whether the build tag "long" is set. Without it, an expensive suite runs only a case or two, so that
-// "go test ./..." stays quick. .ci/run and .ci/soak set the tag. A test that takes more than a third of a second calls [Only]. A file whose tests are all expensive has the tag as its build constraint.
+// Package long tells tests whether the build tag "long" is set. Without it, an expensive suite runs only a case or two, so that "go test ./..." stays quick.
+// .ci/run and .ci/soak set the tag. A test that takes more than a third of a second calls [Only]. A file whose tests are all expensive has the tag as its build
+// constraint.
 package long
 
 import (

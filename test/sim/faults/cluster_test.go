@@ -318,7 +318,10 @@ func (w *world) startManager() {
 		return
 	}
 	lease := leased{trappedStore{surroundedStore{w.store, w.around}, w}, make(chan struct{})}
-	config := rebalance.Config{Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1, Management: rebalance.Management{Disabled: true}}
+	config := rebalance.Config{
+		Dial: w.dialer("manager"), LookupHost: w.resolver(managerHost), Store: lease.Store, Log: w.log, Seed: 1,
+		Management: rebalance.Management{Disabled: true},
+	}
 	config.KeepRemoved = true
 	w.metrics = prometheus.NewRegistry()
 	config.Credentials, config.AutoFailover, config.Metrics = credentials(), w.autoFailover, w.metrics

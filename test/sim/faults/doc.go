@@ -1,9 +1,9 @@
 // Package faults simulates clusters that suffer several faults in a row, and checks that no acknowledged write is lost silently. It has only
 // tests.
 //
-// Engines are killed, stopped and frozen, and come back with their own files, older ones or none. Agents and managers stop, links hang or
-// are slow, and the network splits. Meanwhile clients write, touch and delete, documents expire, and an operator follows the advice of the status. A ledger records every acknowledged write, and checks these
-// rules:
+// Engines are killed, stopped and frozen, and come back with their own files, older ones or none. Agents and managers stop, links hang or are slow, and the
+// network splits. Meanwhile clients write, touch and delete, documents expire, and an operator follows the advice of the status. A ledger records every
+// acknowledged write, and checks these rules:
 //
 //   - If a durable write is missing, there must have been a warning that named its vbucket and a time no later than the write. The warning
 //     must have come before the command that discarded the write.

@@ -46,7 +46,10 @@ type ledger struct {
 }
 
 func newLedger() *ledger {
-	return &ledger{writes: map[vbucket][]write{}, lost: map[vbucket][]write{}, failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}, cuts: map[string][]time.Time{}}
+	return &ledger{
+		writes: map[vbucket][]write{}, lost: map[vbucket][]write{},
+		failures: map[string][]time.Time{}, warnings: map[vbucket][]time.Time{}, cuts: map[string][]time.Time{},
+	}
 }
 
 func (l *ledger) newKey() string {
