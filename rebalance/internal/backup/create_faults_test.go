@@ -180,7 +180,7 @@ func TestFullBackupsAreDeletedWithTheirIncrements(t *testing.T) {
 	})
 }
 
-func TestFoldersThatAreRefused(t *testing.T) {
+func TestUnsuitableFoldersAreRefused(t *testing.T) {
 	inWorld(t, func(w *world) {
 		refused := func(bucket, folder, why string) {
 			_, err := backup.Create(w.Context(), w.access(bucket), folder, backup.Schedule{}, nil)

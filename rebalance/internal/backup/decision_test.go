@@ -16,7 +16,7 @@ import (
 	_ "github.com/shearpin/shearpin/test/seeds"
 )
 
-func TestWhatTheNextBackupBuildsOn(t *testing.T) {
+func TestTheNextBackupIsPlannedFromItsBase(t *testing.T) {
 	now, reached := time.Unix(1e9, 0), position{UUID: 7, Seqno: 9}
 	backup := func(id, parent string, age time.Duration) *index {
 		return &index{ID: id, Parent: parent, UUID: "u", Started: now.Add(-age), VBuckets: []vbucket{{reached, true, []file{{}}}}}

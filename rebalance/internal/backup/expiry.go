@@ -110,7 +110,7 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 		if silent != nil {
 			return 1, silent
 		}
-		if refused[newest.UID] { // so the reason was not somebody else's change
+		if refused[newest.UID] { // the manifest is unchanged, so the refusal was not due to a concurrent change
 			return 1, permanent{errFixedLimits}
 		}
 		text, err := mgmt.WithMaxTTLs(newest.Text, limits, true)

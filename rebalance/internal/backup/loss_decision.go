@@ -32,7 +32,7 @@ func (x *index) emptied(vb uint16) bool {
 	return found
 }
 
-// spareLost takes the backups out of old that have lost documents of some vbuckets, or that those build on. It returns the rest, and the numbers of
+// spareLost removes from old the backups with documents that the bucket has lost, and the backups that those build on. It returns the rest, and the numbers of
 // the spared ones.
 func spareLost(entries, old []entry, bucket identity, histories map[uint16][]mcbp.FailoverEntry) (rest []entry, spared []int) {
 	needed := map[int]bool{}

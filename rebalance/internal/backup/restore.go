@@ -272,7 +272,7 @@ func (r *restoration) note(w *write, result outcome, err error) error {
 	return nil
 }
 
-// openReceipts notes the history of each vbucket before the first write to it.
+// openReceipts records the history of each vbucket before the first write to it.
 func (r *restoration) openReceipts(ctx context.Context, m *route.Map, writes []*write) error {
 	unknown, logs := map[uint16]bool{}, map[uint16][]mcbp.FailoverEntry{}
 	r.mu.Lock()

@@ -181,7 +181,7 @@ func TestCollectionsThatCannotBeCreatedAreLeftOut(t *testing.T) {
 	})
 }
 
-func TestShowEscapesWhatATerminalWouldObey(t *testing.T) {
+func TestShowEscapesControlCharacters(t *testing.T) {
 	inWorld(t, func(w *world) {
 		const text = "é\u009b31m\u202e\u2066\x7f"
 		_, err := w.clients["orders"].Set(w.Context(), text, kv.Item{Value: []byte(text)})

@@ -56,7 +56,7 @@ func (c slowConn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func TestASlowLinkIsNoTimeout(t *testing.T) {
+func TestASlowLinkCausesNoTimeout(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ documents, size, bitsPerSecond int }{
 		"20 MiB at 8 Mbit/s":       {1, 20 << 20, 8e6},

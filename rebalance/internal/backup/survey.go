@@ -43,7 +43,7 @@ func Buckets(ctx context.Context, a Access) (names []string, err error) {
 	return slices.Concat(found...), nil
 }
 
-// clusterOf returns the UUID of a node's cluster, or "" if the node doesn't tell.
+// clusterOf returns the UUID of a node's cluster, or "" if the node doesn't report it.
 func clusterOf(ctx context.Context, node *kv.Client) string {
 	var list struct {
 		Cluster string `json:"clusterUUID"`

@@ -10,9 +10,10 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// writeConnections are one worker's connections for writes, by address. The connections of package route won't do: they are closed if any request takes
+// writeConnections are one worker's connections for writes, by address. The connections of package route are unsuitable: they are closed if any request takes
 // more than a few seconds, and a batch may take minutes on a slow network.
 type writeConnections map[string]*kv.Client
 
@@ -74,12 +75,7 @@ func (b *bucket) awaitAnswers(ctx context.Context, addr string, node *kv.Client,
 	defer watcher.Wait()
 	defer cancel(nil)
 	watcher.Go(func() {
-		for transferred, since := node.Transferred(), time.Now(); ; {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(min(time.Second, b.stallLimit()/4)):
-			}
+		for transferred, since := node.Transferred(), time.Now(); timing.Sleep(ctx, min(time.Second, b.stallLimit()/4)); {
 			m, err := b.routes.Map(ctx)
 			if now := node.Transferred(); now != transferred {
 				transferred, since = now, time.Now()

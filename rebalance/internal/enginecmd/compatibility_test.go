@@ -8,7 +8,7 @@ import (
 )
 
 // Managers and agents of neighbouring releases understand each other.
-func TestWhatWasSaidInCommandsIsUnderstood(t *testing.T) {
+func TestCommandsOfOlderReleasesCanBeDecoded(t *testing.T) {
 	var messages []wiretest.Message
 	for _, k := range Kinds {
 		messages = append(messages, wiretest.Of(k.Name, reflect.Zero(k.of).Interface()), wiretest.Of(k.Name+"/answer", reflect.Zero(k.answer).Interface()))

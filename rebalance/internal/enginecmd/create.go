@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // Create creates the bucket unless it exists. It does not let clients in: the vbuckets have their states from disk, so some may be active
@@ -108,10 +109,7 @@ func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began t
 		if why := meter.CreateError(began); strings.Contains(why, strconv.Quote(c.Bucket)) {
 			return printable.Line(why)
 		}
-		select {
-		case <-time.After(createInterval):
-		case <-ctx.Done():
-		}
+		timing.Sleep(ctx, createInterval)
 	}
 	return "the engine could not create the bucket, and its log says why"
 }
@@ -141,12 +139,7 @@ func (is *Created) read(ctx context.Context, at Engine) error {
 func retryTemporary(ctx context.Context, until time.Time, f func() error) error {
 	for {
 		err := f()
-		if !errors.Is(err, mcbp.StatusTemporaryFailure) || !time.Now().Before(until) {
-			return err
-		}
-		select {
-		case <-time.After(createInterval):
-		case <-ctx.Done():
+		if !errors.Is(err, mcbp.StatusTemporaryFailure) || !time.Now().Before(until) || !timing.Sleep(ctx, createInterval) {
 			return err
 		}
 	}

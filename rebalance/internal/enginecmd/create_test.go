@@ -47,7 +47,7 @@ func (fakeNode) Stats(_ context.Context, _ string, each func(key, value string))
 
 func (n fakeNode) ClusterConfig(context.Context) ([]byte, error) { return []byte("map"), n.noMap }
 
-// send carries out commands on the node.
+// send executes commands on the node.
 func (n fakeNode) send(ctx context.Context, _, _ string, o Order) error {
 	return o.Do(ctx, Engine{KV: n, Server: func() (engineconn.KV, error) { return n, nil }})
 }
@@ -109,7 +109,7 @@ func TestCreateBucket(t *testing.T) {
 	}
 }
 
-// Whoever asks for the bucket before it exists is refused, and its connection would then pause before the next attempt.
+// A connection that selects the bucket before it exists is refused, and would then back off.
 func TestABucketThatWasJustCreatedIsUsedAtOnce(t *testing.T) {
 	for want, create := range map[int]error{1: nil, 0: mcbp.StatusKeyExists} {
 		resets := 0
@@ -122,7 +122,7 @@ func TestABucketThatWasJustCreatedIsUsedAtOnce(t *testing.T) {
 
 func without() (bool, error) { return false, noBucket() }
 
-// Agents answer a little before the time is up, so that the last question is always cut off.
+// Agents answer a little before the time is up, so the last request is always cut off.
 func TestABucketThatLoadsForTooLongIsNotCalledSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := fakeNode{create: after(0, nil), warm: func() (bool, error) { return false, nil }}

@@ -77,7 +77,7 @@ func (e *Engines) Close() {
 	}
 }
 
-// Line is a connection that shows whether an engine is up.
+// Line is an otherwise idle connection that shows whether an engine is up: it breaks when the engine exits.
 type Line interface {
 	// Connected connects if necessary. lost is closed when the connection breaks.
 	Connected(ctx context.Context) (lost <-chan struct{}, err error)

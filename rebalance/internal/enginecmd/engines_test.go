@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// slowNode answers when it is told to.
+// slowNode answers only when the test lets it.
 type slowNode struct {
 	engineconn.KV
 	answers chan struct{}
@@ -30,7 +30,7 @@ func (n slowNode) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, err
 func (n slowNode) Close() error { *n.closed++; return nil }
 func (slowNode) Reset()         {}
 
-func TestWhatIsAboutAWholeBucketRunsAlone(t *testing.T) {
+func TestCommandsOnAWholeBucketRunOneAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		answers, dialled, closed := make(chan struct{}), 0, 0
 		engines := NewEngines(func(string, string) (engineconn.KV, error) {
@@ -46,13 +46,13 @@ func TestWhatIsAboutAWholeBucketRunsAlone(t *testing.T) {
 		assert.Equal(t, 1, dialled, "the second one waits")
 		cancel()
 		synctest.Wait()
-		assert.Empty(t, ended, "also for one that nobody waits for any more")
+		assert.Empty(t, ended, "it also waits for an abandoned command")
 		go func() {
 			_, err := Ask(t.Context(), engines.Send, 0, "n1", "orders", ReadCopies{})
 			ended <- err
 		}()
 		synctest.Wait()
-		assert.Equal(t, 2, dialled, "a question does not wait")
+		assert.Equal(t, 2, dialled, "a query does not wait")
 		for range 3 {
 			answers <- struct{}{}
 			require.NoError(t, <-ended)
@@ -71,7 +71,7 @@ func TestWhatIsAboutAWholeBucketRunsAlone(t *testing.T) {
 	})
 }
 
-// engineLine is a connection to an engine whose machine is replaced without a word.
+// engineLine is a connection to an engine whose machine is replaced without closing its sockets.
 type engineLine struct {
 	engineconn.KV
 	lost *chan struct{}
@@ -83,8 +83,8 @@ func (engineLine) Admits(context.Context) (bool, error)                 { return
 func (engineLine) EnableTraffic(context.Context) error                  { return nil }
 func (engineLine) Close() error                                         { return nil }
 
-// Idle connections do not notice it, and still know what the last engine has said.
-func TestWhoeverHasLostAnEngineUsesNewConnections(t *testing.T) {
+// Idle connections don't notice that a machine was replaced, and still have cached answers of the old engine.
+func TestCommandsReconnectAfterAnEngineWasLost(t *testing.T) {
 	lost, dialled := make(chan struct{}), 0
 	engines := NewEngines(func(string, string) (engineconn.KV, error) {
 		dialled++
@@ -106,7 +106,7 @@ func TestWhoeverHasLostAnEngineUsesNewConnections(t *testing.T) {
 	assert.Equal(t, 3, use())
 }
 
-// Whoever asks a node that is back does not wait for an attempt to connect from before.
+// A command for a node that is back doesn't wait for a dial that began during the outage.
 func TestANodeThatIsBackIsAskedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		away := true

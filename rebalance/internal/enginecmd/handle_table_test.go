@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-func TestWhatNobodyAsksForIsDiscarded(t *testing.T) {
+func TestUnusedHandlesAreDiscarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var discarded []string
 		s := HandleTable[string]{Limit: 3, Discard: func(is string) { discarded = append(discarded, is) }}

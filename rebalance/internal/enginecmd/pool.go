@@ -37,10 +37,10 @@ type idle struct {
 	failed bool
 }
 
-// NewPool returns a pool without connections. A patient one waits before it retries an engine that has refused a connection.
-func NewPool(dial func(bucket string) (engineconn.KV, error), patient bool) *Pool {
+// NewPool returns a pool without connections. With keepFailed, it waits before it retries an engine that has refused a connection.
+func NewPool(dial func(bucket string) (engineconn.KV, error), keepFailed bool) *Pool {
 	return &Pool{
-		dial: dial, keepFailed: patient, slots: make(chan struct{}, maxBusy),
+		dial: dial, keepFailed: keepFailed, slots: make(chan struct{}, maxBusy),
 		idle: HandleTable[idle]{Limit: maxIdle, Discard: func(i idle) { _ = i.Close() }},
 	}
 }
@@ -48,10 +48,10 @@ func NewPool(dial func(bucket string) (engineconn.KV, error), patient bool) *Poo
 // Close closes all idle connections. The others are closed when they are returned.
 func (p *Pool) Close() { p.idle.Close() }
 
-// Do executes a command for a bucket, on connections that no other command uses meanwhile. For each bucket, only one command with runsAlone
+// Do executes a command for a bucket, on connections that no other command uses meanwhile. For each bucket, only one exclusive command
 // runs at a time.
-func (p *Pool) Do(ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at Engine) error) (err error) {
-	if runsAlone {
+func (p *Pool) Do(ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at Engine) error) (err error) {
+	if exclusive {
 		done, err := p.exclusive.Take(ctx, bucket, "")
 		if err != nil {
 			return err

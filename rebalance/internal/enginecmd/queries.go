@@ -131,7 +131,7 @@ type ReadGuest struct {
 	Bucket string `json:"bucket"`
 }
 
-// Guest is the answer to [ReadGuest]. State is as in session.KV. Map is the published map if the node has nothing else of the bucket.
+// Guest is the answer to [ReadGuest]. State is as in BucketState of [engineconn.KV]. Map is the published map if the node has nothing else of the bucket.
 type Guest struct {
 	State string `json:"state,omitempty"`
 	Map   []byte `json:"map,omitempty"`

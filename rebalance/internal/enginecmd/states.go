@@ -69,7 +69,7 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 	return nil
 }
 
-// Shut makes the engine refuse stores, though not reads, deletes and touches. It has no effect on an engine that already does, as after a restart.
+// Shut disables traffic: the engine refuses stores, though not reads, deletes and touches. It has no effect on an engine that already does, as after a restart.
 type Shut struct{}
 
 // HasShut is the answer to [Shut]: whether clients were let in before, and the load and its copies if so.
@@ -94,13 +94,13 @@ func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
 	return is, nil
 }
 
-// Admit lets clients in.
+// Admit enables traffic, which lets clients in.
 type Admit struct {
 	// Own are the only vbuckets that clients may write to here, nil for any.
 	Own []uint16 `json:"own"`
 	// Load is the ID of the load that had admitted clients before.
 	Load string `json:"load,omitempty"`
-	// UUIDs are those that some of these vbuckets must still have, for agents and loads that know no ID. An active copy gets a new one in a crash.
+	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or the load has no load ID.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 

@@ -10,16 +10,16 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 )
 
-// An engine loads a bucket from its files each time that it starts, and may have less afterwards. So every load gets an ID, which the engine keeps
-// as the bucket's "uuid" setting. A load ends all connections to the bucket when it ends, so the ID only has to be read once per connection.
+// An engine loads a bucket from its files at each start, and may have lost changes by then. So every load gets an ID, which the engine keeps
+// as the bucket's "uuid" setting. All connections to a bucket close when it is unloaded, so the ID only has to be read once per connection.
 
-// loadPrefix tells our IDs from a uuid that somebody else has given a bucket, and may give it again.
+// loadPrefix distinguishes our IDs from a uuid that another manager has set, and may reuse after a restart.
 const loadPrefix = "load-"
 
 // NewLoadID returns the parameter for CREATE_BUCKET that gives the load a fresh ID.
 func NewLoadID() string { return "uuid=" + loadPrefix + rand.Text() + ";" }
 
-// ErrRestarted refuses a command that relies on what an engine had before its bucket was loaded again.
+// ErrRestarted means that a command relies on an earlier load of the bucket.
 var ErrRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
 
 // knownLoad is the ID that was read over a connection.

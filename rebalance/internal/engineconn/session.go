@@ -90,7 +90,7 @@ func New(endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	return new(Connections).dial("", endpoint, bucket, log)
 }
 
-// through calls f with the live client.
+// through calls f with the current connection.
 func through[T any](ctx context.Context, s sessionKV, f func(*kv.Client) (T, error)) (value T, err error) {
 	client, err := s.Client(ctx)
 	if err != nil {

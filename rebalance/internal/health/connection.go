@@ -180,8 +180,8 @@ func (c *connection) failures(ctx context.Context, bucket string) (statistics, e
 	if err != nil {
 		return nil, err
 	}
-	said := statistics{}
-	return said, client.Stats(ctx, "disk-failures", said.record)
+	stats := statistics{}
+	return stats, client.Stats(ctx, "disk-failures", stats.record)
 }
 
 func (c *connection) idleSince(ctx context.Context, bucket string) time.Time {

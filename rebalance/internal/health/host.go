@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
 
-// This file interprets the measurements that agents report about their machines.
+// This file interprets the measurements that agents report about their hosts.
 
 // Machine is what a node's agent has last reported about its machine. It is zero if there is no agent, or if the agent is too old.
 type Machine struct {

@@ -17,7 +17,7 @@ import (
 //	operations, refused writes          the engine has counted more requests than the buckets that were read
 //	a hanging disk, open connections    every bucket's statistics have these for the whole engine
 //
-// The remaining figures, such as the quota or the size of the files after a compaction, follow when it is the bucket's turn. Embedded nodes don't
+// The remaining statistics, such as the quota or the size of the files after a compaction, follow at the bucket's next reading. Embedded nodes don't
 // count requests, so none of their buckets is ever idle.
 
 // IdleSince returns since when the copies of a bucket on a node have been unchanged and on disk, or zero if no recent poll has shown that.
@@ -110,21 +110,21 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	is := usageReading{since: engine.idleSince(ctx, bucket)}
 	if unrequested && is.since.Equal(was.since) {
 		// Backups and other DCP clients also read from disk, but the engine doesn't count their requests.
-		if said, err := engine.failures(ctx, bucket); err == nil && said.failures() == was.failures { // otherwise the reading reports any error
+		if stats, err := engine.failures(ctx, bucket); err == nil && stats.failures() == was.failures { // otherwise the reading reports any error
 			return nil
 		}
 	}
-	said, err := engine.stats(ctx, bucket)
+	stats, err := engine.stats(ctx, bucket)
 	if err == nil {
-		is.Usage, err = said.usage()
+		is.Usage, err = stats.usage()
 	}
 	if err != nil {
 		return err
 	}
 	u.count++
 	var counted bool
-	is.number, is.failures = u.count, said.failures()
-	is.requests, is.allRequests, counted = said.requests()
+	is.number, is.failures = u.count, stats.failures()
+	is.requests, is.allRequests, counted = stats.requests()
 	is.idle = known && counted && !is.since.IsZero() && is.idleSince(was)
 	u.last[bucket] = is
 	return nil

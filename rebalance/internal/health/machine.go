@@ -23,10 +23,10 @@ const (
 	maxLoginBackoff = 10 * time.Second
 	// maxConnecting is how many attempts to connect start at once. A login keeps a core busy for some milliseconds.
 	maxConnecting = 32
-	// bucketInterval is the time between two checks of a node's buckets. looking limits how many checks start at once, which matters in large clusters.
+	// bucketInterval is the time between two checks of a node's buckets. maxBucketChecks limits how many start at once in large clusters.
 	bucketInterval  = 2 * time.Second
 	maxBucketChecks = 16
-	// bucketDelay puts these checks just after the polls of the copies, which have the same cadence and tell them which buckets are idle.
+	// bucketDelay puts these checks just after the polls of the copies, which have the same interval and show which buckets are idle.
 	bucketDelay = 100 * time.Millisecond
 	// loadTime is how long a bucket may be missing before the node counts as down. New buckets take a moment to load.
 	loadTime = 3 * time.Second
@@ -74,7 +74,7 @@ type node struct {
 	shown Node
 }
 
-// bucketCheck is the state of a node's buckets.
+// bucketCheck is the state of the checks of a node's buckets.
 type bucketCheck struct {
 	running bool
 	// done means that the buckets were checked at least once on this connection.
@@ -84,7 +84,7 @@ type bucketCheck struct {
 	unready map[string]unready
 	// unloadable is set if a bucket could not be loaded completely.
 	unloadable Trouble
-	// signs are the signs of ill health, by bucket.
+	// signs has the failure counters of each bucket.
 	signs map[string]signs
 }
 
@@ -93,7 +93,7 @@ type unready struct {
 	since   time.Time
 }
 
-// silent reports whether the node may still be running.
+// silent reports whether the problem is a lack of answers, so that the node may still be running.
 func (e Trouble) silent() bool {
 	return e.Problem == cluster.NodeUnreachable || e.Problem == cluster.NodeFrozen || e.Problem == cluster.NodeNoAgent
 }

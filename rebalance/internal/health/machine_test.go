@@ -14,10 +14,10 @@ import (
 type harness struct {
 	*machine
 	now time.Time
-	// asked and changes are what the machine has said.
+	// asked and changes record the machine's effects.
 	asked   map[string]int
 	changes []Change
-	// unready, memory and disk are what the node says of its buckets.
+	// unready, memory and disk are the node's answers about its buckets.
 	unready map[string]bool
 	memory  Memory
 	disk    Disk
@@ -51,7 +51,7 @@ func (c *harness) pass(d time.Duration, each func()) {
 	}
 }
 
-// answers lets the node answer every question at once.
+// answers lets the node answer every check at once.
 func (c *harness) answers() {
 	if n := c.nodes["n1"]; n.asking {
 		if !n.connected {
@@ -80,7 +80,7 @@ func (c *harness) lacksAgent() {
 	}
 }
 
-func TestANodeWithoutItsAgentIsUpWhileOthersHearItsEngine(t *testing.T) {
+func TestANodeWithoutItsAgentIsUpWhileItsEngineSendsTraffic(t *testing.T) {
 	c := newClinic()
 	c.pass(time.Minute, c.answers)
 	c.changes = nil
@@ -147,7 +147,7 @@ func TestKilledNodeIsDownWhenItRefuses(t *testing.T) {
 	c.is(t, cluster.NodeUp, "")
 }
 
-func TestSilenceWhileTheManagerIsPausedSaysNothing(t *testing.T) {
+func TestSilenceWhileTheManagerIsPausedIsIgnored(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
 	c.pass(2*time.Second, nil) // a question is under way
@@ -158,11 +158,11 @@ func TestSilenceWhileTheManagerIsPausedSaysNothing(t *testing.T) {
 	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
-// What has timed out meanwhile comes before the next tick.
-func TestWhatFailsAfterAPauseOfTheManagerSaysNothing(t *testing.T) {
+// Requests that timed out during the pause fail before the next tick.
+func TestTimeoutsAfterAPauseOfTheManagerAreIgnored(t *testing.T) {
 	for name, fails := range map[string]func(c *harness){
-		"a look at the buckets": func(c *harness) { c.take(c.inspected("n1", nil, nil, context.DeadlineExceeded, c.now)) },
-		"an attempt to connect": func(c *harness) { c.take(c.failed("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
+		"a check of the buckets": func(c *harness) { c.take(c.inspected("n1", nil, nil, context.DeadlineExceeded, c.now)) },
+		"an attempt to connect":  func(c *harness) { c.take(c.failed("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newClinic()
@@ -175,7 +175,7 @@ func TestWhatFailsAfterAPauseOfTheManagerSaysNothing(t *testing.T) {
 	}
 }
 
-// The bytes that come first after a pause must not count as ones from the future.
+// Discounting a pause must not move the time of the first bytes after it into the future.
 func TestNodeThatFreezesAfterAPauseOfTheManagerIsNoticed(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
@@ -188,7 +188,7 @@ func TestNodeThatFreezesAfterAPauseOfTheManagerIsNoticed(t *testing.T) {
 	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
-func TestShortPausesOfTheManagerSayNothingEvenIfTheLimitIsShort(t *testing.T) {
+func TestShortPausesOfTheManagerAreIgnoredEvenIfTheLimitIsShort(t *testing.T) {
 	c := newClinic()
 	c.machine = newMachine(time.Second)
 	c.pass(10*time.Second, c.answers)
@@ -255,7 +255,7 @@ func TestNodeThatFreezesWhileItStartsIsFrozen(t *testing.T) {
 	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
-func TestManyDeadNodesDoNotKeepOthersFromTheirTurn(t *testing.T) {
+func TestManyDeadNodesDoNotDelayChecksOfOthers(t *testing.T) {
 	c := newClinic()
 	var names []string
 	for i := range 1000 {

@@ -38,7 +38,7 @@ type Options struct {
 	Nodes func() []string
 	// Buckets returns the buckets that a node should have.
 	Buckets func(node string) []string
-	// Former returns the buckets that a node may still have although it was failed over. They are the only way to tell whether its disk works. Former may
+	// Former returns the buckets that a node may still have although it was failed over. Only their statistics show whether its disk works. Former may
 	// be nil.
 	Former func(node string) []string
 	// Connect connects to a node. The address may have changed since the last call. If it is nil, no node is checked.
@@ -66,7 +66,7 @@ type Monitor struct {
 	// usage has each node's last reported usage, by bucket.
 	usage map[string]map[string]Usage
 	heard map[string]time.Time
-	// requests has, for each node, the context that all requests to it share.
+	// requests has the context that all requests to a node share, by node.
 	requests map[string]requestScope
 }
 
@@ -299,7 +299,7 @@ func (p *process) forget(names []string) {
 	maps.DeleteFunc(p.requests, func(name string, _ requestScope) bool { return !there[name] })
 }
 
-// collectLastHeard tells the machine when each node last sent something.
+// collectLastHeard passes to the machine when each node last sent something.
 func (p *process) collectLastHeard() {
 	for name, at := range p.Heard() {
 		p.machine.heard(name, at)

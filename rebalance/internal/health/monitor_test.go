@@ -187,7 +187,7 @@ func listener(t *testing.T, greeting string) string {
 	return l.Addr().String()
 }
 
-func TestReasonsOfRealConnections(t *testing.T) {
+func TestFailuresOfRealConnectionsAreDiagnosed(t *testing.T) {
 	long.Only(t)
 	node, err := kvnode.Start(kvnode.Options{Name: "n", User: "u", Password: "right", Dir: t.TempDir()})
 	require.NoError(t, err)
@@ -218,7 +218,10 @@ func TestReasonsOfRealConnections(t *testing.T) {
 		Connect: Connector(func(name string) (kv.Endpoint, bool) { e, ok := endpoints[name]; return e, ok }, frozen, nil),
 	})
 	// On a busy machine even a node that is fine takes a second to answer, and counts as frozen until then.
-	want := map[string]cluster.NodeProblem{"fine": "", "password": cluster.NodeLogin, "gone": cluster.NodeRefused, "silent": cluster.NodeFrozen, "ssh": cluster.NodeForeign, "unknown": cluster.NodeUnreachable}
+	want := map[string]cluster.NodeProblem{
+		"fine": "", "password": cluster.NodeLogin, "gone": cluster.NodeRefused,
+		"silent": cluster.NodeFrozen, "ssh": cluster.NodeForeign, "unknown": cluster.NodeUnreachable,
+	}
 	is, problems := map[string]Node{}, map[string]cluster.NodeProblem{}
 	late := time.After(time.Minute)
 	for !maps.Equal(want, problems) {

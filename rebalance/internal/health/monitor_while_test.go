@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// Whether somebody was waiting when the node fell silent makes no difference for those who come later.
+// Later requests end at once, whether or not a request was waiting when the node fell silent.
 func TestRequestsToASilentNodeEndAtOnce(t *testing.T) {
 	silent := errors.New("silent")
 	monitor := New(Options{Silent: func(Node) error { return silent }})

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-func TestAReplicationThatGivesUpOnADeadNodeIsNoWarning(t *testing.T) {
+func TestAReplicationThatGivesUpOnADeadNodeLogsNoWarning(t *testing.T) {
 	var text strings.Builder
 	log := health.ReplicationLog(slog.New(slog.NewTextHandler(&text, &slog.HandlerOptions{Level: slog.LevelWarn})), func(node string) bool { return node == "dead" })
 	log.With("consumer", "n0").Warn("link_gave_up", "producer", "dead")

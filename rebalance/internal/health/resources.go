@@ -106,7 +106,7 @@ type Disk struct {
 	Error string
 }
 
-// Measure adds the figures of the file system, if the meter knows them.
+// Measure adds the size and free space of the file system, if the meter knows them.
 func (d *Disk) Measure(meter *hoststat.Meter) {
 	is := meter.Disk(d.directory)
 	if is.Size == 0 {
@@ -125,26 +125,26 @@ type Stats interface {
 
 // ReadUsage asks a node for the usage of the connection's selected bucket.
 func ReadUsage(ctx context.Context, bucket Stats) (Usage, error) {
-	said, err := readStats(ctx, bucket)
+	stats, err := readStats(ctx, bucket)
 	if err != nil {
 		return Usage{}, err
 	}
-	return said.usage()
+	return stats.usage()
 }
 
 func readStats(ctx context.Context, bucket Stats) (statistics, error) {
-	said := statistics{}
-	if err := bucket.Stats(ctx, "", said.record); err != nil {
+	stats := statistics{}
+	if err := bucket.Stats(ctx, "", stats.record); err != nil {
 		return nil, err
 	}
-	if _, engine := said["ep_db_file_size"]; !engine {
+	if _, engine := stats["ep_db_file_size"]; !engine {
 		for _, group := range []string{"diskinfo", "disk-failures"} {
-			if err := bucket.Stats(ctx, group, said.record); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
+			if err := bucket.Stats(ctx, group, stats.record); err != nil && !errors.Is(err, mcbp.StatusKeyNotFound) { // the bucket has no files
 				return nil, err
 			}
 		}
 	}
-	return said, nil
+	return stats, nil
 }
 
 // statistics are a node's statistics, by name.
@@ -163,7 +163,7 @@ func (f statistics) record(key, value string) {
 
 func (f statistics) usage() (u Usage, err error) {
 	number := func(key string) (n uint64) {
-		if text, told := f[key]; told && err == nil {
+		if text, reported := f[key]; reported && err == nil {
 			if n, err = strconv.ParseUint(text, 10, 64); err != nil {
 				err = fmt.Errorf("the node's %s: %w", key, err)
 			}
@@ -178,7 +178,7 @@ func (f statistics) usage() (u Usage, err error) {
 	case EjectsDocuments:
 		m.Documents = 0
 	}
-	if text, told := f["ep_mutation_mem_ratio"]; told {
+	if text, reported := f["ep_mutation_mem_ratio"]; reported {
 		if ratio, unreadable := strconv.ParseFloat(text, 64); unreadable == nil && ratio > 0 && ratio <= 1 {
 			m.Full = uint64(ratio * float64(m.Quota))
 		}
@@ -189,13 +189,13 @@ func (f statistics) usage() (u Usage, err error) {
 		u.Connections.User = cluster.ConnectionPool{Open: all - min(all, system), Limit: limit}
 		u.Connections.System = cluster.ConnectionPool{Open: system, Limit: number("max_system_connections")}
 	}
-	if _, told := f["curr_items"]; told {
+	if _, reported := f["curr_items"]; reported {
 		u.Active = new(number("curr_items"))
 	}
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
 	// The first two only count a write once it is on disk.
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update") + number("vb_active_queue_fill")
-	if _, told := f["cmd_mutation"]; told {
+	if _, reported := f["cmd_mutation"]; reported {
 		u.Memory.Attempted = new(number("cmd_mutation"))
 	}
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
@@ -205,10 +205,10 @@ func (f statistics) usage() (u Usage, err error) {
 	u.Disk.PendingWrite = time.Duration(number("ep_pending_disk_write_max_time")) * time.Microsecond
 	u.Disk.PendingRead = time.Duration(number("ep_pending_disk_read_max_time")) * time.Microsecond
 	u.Disk.Reusable = max(u.Disk.Used, u.Disk.Data) - u.Disk.Data
-	if _, told := f["disk_reusable"]; told {
+	if _, reported := f["disk_reusable"]; reported {
 		u.Disk.Reusable = number("disk_reusable")
 	}
-	if _, told := f["disk_free"]; told {
+	if _, reported := f["disk_free"]; reported {
 		u.Disk.Free = new(number("disk_free"))
 	}
 	return u, err

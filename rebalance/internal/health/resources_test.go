@@ -27,7 +27,7 @@ func (n bucketStats) Stats(_ context.Context, group string, each func(key, value
 	return nil
 }
 
-// engine is what an engine says of 20,000 documents of 1,000 bytes.
+// engine has an engine's statistics for 20,000 documents of 1,000 bytes.
 func engine(more map[string]string) bucketStats {
 	said := map[string]string{
 		"mem_used": "23225088", "ep_max_size": "104857600", "ep_kv_size": "21640976", "ep_value_size": "20320976", "curr_items_tot": "20000",

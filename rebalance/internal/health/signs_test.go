@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestSignsOfIllHealth(t *testing.T) {
+func TestFailureCountersRevealAnUnhealthyNode(t *testing.T) {
 	for name, test := range map[string]struct {
 		fault   func(c *harness)
 		problem cluster.NodeProblem
@@ -81,7 +81,7 @@ func TestFullMeansThatWritesAreRefused(t *testing.T) {
 	}
 }
 
-func TestAFailedCompactionIsNoFailedWrite(t *testing.T) {
+func TestAFailedCompactionIsNotAFailedWrite(t *testing.T) {
 	u, err := ReadUsage(t.Context(), engine(map[string]string{
 		"ep_data_write_failed": "7", "ep_compaction_failed": "5", "ep_data_read_failed": "3", "ep_pending_disk_write_max_time": "2000000",
 		"ep_tmp_oom_errors": "40", "ep_oom_errors": "2", "vb_active_ops_create": "100", "vb_active_ops_update": "11",
@@ -91,7 +91,7 @@ func TestAFailedCompactionIsNoFailedWrite(t *testing.T) {
 	assert.Equal(t, 2*time.Second, u.Disk.PendingWrite)
 }
 
-func TestANodeThatKeepsCrashingIsNotFineInBetween(t *testing.T) {
+func TestANodeThatKeepsCrashingIsFlapping(t *testing.T) {
 	c := newClinic()
 	crash := func(upFor time.Duration) {
 		c.lost("n1", c.now)

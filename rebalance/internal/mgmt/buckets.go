@@ -39,7 +39,7 @@ type bucketInfo struct {
 
 type nodeInfo struct {
 	Hostname string `json:"hostname"`
-	// Status tells whether the node serves clients: SDKs wait until all nodes do.
+	// Status says whether the node serves clients: SDKs wait until all nodes do.
 	Status   string   `json:"status"`
 	Version  string   `json:"version"`
 	Services []string `json:"services"`

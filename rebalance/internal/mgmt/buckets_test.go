@@ -70,7 +70,7 @@ func TestNoBucketIsDescribedWithoutAnEngine(t *testing.T) {
 	}
 }
 
-func TestStrangersCannotListBuckets(t *testing.T) {
+func TestUnknownUsersCannotListBuckets(t *testing.T) {
 	long.Only(t)
 	status, _ := serve(t, &keeper{})(t.Context(), "stranger", "secret", http.MethodGet, "/pools/default/buckets", "")
 	assert.Equal(t, http.StatusUnauthorized, status)

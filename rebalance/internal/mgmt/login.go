@@ -9,6 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
@@ -72,10 +74,7 @@ func (l *logins) check(ctx context.Context, user, password, bucket string) error
 	case err == nil:
 		l.remember(key)
 	case errors.Is(err, ErrUnknownUser):
-		select {
-		case <-time.After(refusalDelay):
-		case <-ctx.Done():
-		}
+		timing.Sleep(ctx, refusalDelay)
 	}
 	return err
 }

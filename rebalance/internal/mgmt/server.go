@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -42,7 +43,7 @@ type Server struct {
 	host      string
 	logins    logins
 	http      http.Server
-	life      context.Context //nolint:containedctx // of all requests and feeds
+	life      context.Context //nolint:containedctx // the parent of all requests and feeds
 	end       context.CancelFunc
 	work      sync.WaitGroup
 	requests  chan struct{}
@@ -161,7 +162,7 @@ func setJSON(w http.ResponseWriter) {
 
 func writeJSON(w http.ResponseWriter, v any) {
 	setJSON(w)
-	_ = json.NewEncoder(w).Encode(v) //nolint:errchkjson // whoever asked has gone
+	_ = json.NewEncoder(w).Encode(v) //nolint:errchkjson // fails only if the client has disconnected
 }
 
 func refuse(w http.ResponseWriter, status int, why string) {
@@ -349,9 +350,7 @@ func (s *Server) feed(ctx context.Context, bucket string, f *feed) {
 			return
 		}
 		s.update(bucket, f, text)
-		select {
-		case <-time.After(feedInterval):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, feedInterval) {
 			return
 		}
 		if _, more := <-changes; !more {

@@ -180,7 +180,7 @@ func (f *Agents) Peer(node string) (Peer, bool) {
 	return p.status(), true
 }
 
-// Answers reports whether the agent of other answers at the address of node's agent, instead of node's own.
+// Answers reports whether the address of node's agent leads to the agent of other.
 func (f *Agents) Answers(other, node string) bool {
 	p := f.peer(node)
 	if p == nil {
@@ -214,7 +214,7 @@ func (f *Agents) Release(node string) time.Time {
 	return lapsed
 }
 
-// DirectoryChanged notifies the client that the addresses of engines or agents have changed.
+// DirectoryChanged must be called when the addresses of engines or agents have changed.
 func (f *Agents) DirectoryChanged() {
 	nodes := f.Directory()
 	names := map[string]bool{}
@@ -267,10 +267,10 @@ func (f *Agents) Carried() (total uint64) {
 	return total
 }
 
-// Silent tells all agents that a node no longer answers, and why.
+// Silent reports to all agents that a node no longer answers, and why.
 func (f *Agents) Silent(node string, reason error) { f.announceNode(node, reason) }
 
-// Returned tells all agents that a node can be reached again.
+// Returned reports to all agents that a node can be reached again.
 func (f *Agents) Returned(node string) { f.announceNode(node, nil) }
 
 func (f *Agents) announceNode(node string, silent error) {

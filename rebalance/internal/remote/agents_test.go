@@ -73,7 +73,7 @@ func TestCommandsDoNotWaitForACancelledStart(t *testing.T) {
 }
 
 // The fake agent leaves out what the manager says it knows.
-func TestWhatHasNotChangedIsNotSentAgain(t *testing.T) {
+func TestAnUnchangedAnswerIsNotSentAgain(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		admits, known := false, []string{}
 		w.agents["n1"].on("query", func(r wire.Request) (any, error) {
@@ -156,7 +156,7 @@ func TestAFrozenEngineGetsOnlyOnePollThatCannotBeCancelled(t *testing.T) {
 	})
 }
 
-func TestAnAgentIsToldWhatComesNext(t *testing.T) {
+func TestTheNextCommandIsPipelined(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		var ids []string
@@ -190,8 +190,8 @@ func TestAnAgentIsToldWhatComesNext(t *testing.T) {
 	})
 }
 
-// The agent drops what it was told ahead if the session ends, which the next session knows nothing of.
-func TestWhatWasDroppedAheadIsAskedForInTheNextSession(t *testing.T) {
+// The agent drops pipelined commands when the session ends, so the next session must send them again.
+func TestADroppedPipelinedCommandIsSentAgainInTheNextSession(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, asked := w.agents["n1"], 0
 		n1.goesOn.Store(true)
@@ -249,7 +249,7 @@ func TestChangesOfAVBucketKeepTheirOrder(t *testing.T) {
 	})
 }
 
-// A cut of the network is no failure: the request is repeated with the same id.
+// A broken connection is not a failure: the request is repeated with the same id.
 func TestABrokenConnectionEndsNoCommand(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
@@ -292,7 +292,7 @@ func TestACommandOutlivesAFailedConnectionAttempt(t *testing.T) {
 	})
 }
 
-func TestTheRestartOfAnAgentIsTheCauseOfWhatItEnds(t *testing.T) {
+func TestCommandsThatAnAgentsRestartEndsFailWithThatCause(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		stuck := make(chan struct{})
@@ -318,8 +318,8 @@ func TestTheRestartOfAnAgentIsTheCauseOfWhatItEnds(t *testing.T) {
 	})
 }
 
-// A rebalance has to hear why a replication has crashed before it hears what that has ended.
-func TestAnswersWaitForTheNewsThatExplainThem(t *testing.T) {
+// A rebalance must get the crash of a replication before the errors that the crash has caused.
+func TestAnswersWaitForEarlierEvents(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -337,7 +337,7 @@ func TestAnswersWaitForTheNewsThatExplainThem(t *testing.T) {
 	})
 }
 
-func TestLostNewsCountAsCrashes(t *testing.T) {
+func TestLostEventsCountAsCrashes(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -351,12 +351,13 @@ func TestLostNewsCountAsCrashes(t *testing.T) {
 		n1.listen()
 		n1.mu.Unlock()
 		actortest.Elapse(2 * beatInterval)
-		assert.Equal(t, []string{"n0→n1: news of n1 were lost"}, w.crashes(), "of those before the first session it is only known who was heard")
+		assert.Equal(t, []string{"n0→n1: events from the agent of n1 were lost"}, w.crashes(),
+			"for replications from before the first session, only the producers that sent something are known")
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 	})
 }
 
-func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
+func TestAnUnreachableAgentDoesNotDelayOthers(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		w.agents["n1"].stop()
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -380,7 +381,7 @@ func TestAnAgentThatIsAwayHoldsUpNobodyElse(t *testing.T) {
 	})
 }
 
-func TestAManagerThatWasReplacedIsToldSo(t *testing.T) {
+func TestAReplacedManagerIsRefused(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -398,7 +399,7 @@ func TestAManagerThatWasReplacedIsToldSo(t *testing.T) {
 	})
 }
 
-func TestAnAgentEndsWhatItsNodeDoesNotServe(t *testing.T) {
+func TestAnAgentEndsBucketsThatItsNodeDoesNotServe(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		w.Serves = func(_ context.Context, bucket, node string) (bool, error) { return bucket == "orders", nil }
@@ -422,7 +423,7 @@ func TestAnAgentEndsWhatItsNodeDoesNotServe(t *testing.T) {
 	})
 }
 
-func TestAgentsAreToldTheNewestOnly(t *testing.T) {
+func TestAgentsOnlyGetTheNewestUpdate(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		n1.stop()
@@ -472,7 +473,7 @@ func TestANodeWithoutItsAgentIsForgotten(t *testing.T) {
 }
 
 // Agents of the last release do not.
-func TestAnAgentSaysWhatItsNodeHasConfirmed(t *testing.T) {
+func TestStopReturnsTheSeqnosThatTheNodeHasConfirmed(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		for _, answer := range []any{nil, wire.Ended{Confirmed: workercmd.Confirmed{7: 100}}} {
 			w.agents["n1"].on(wire.EndRequest, func(wire.Request) (any, error) { return answer, nil })
@@ -486,7 +487,7 @@ func TestAnAgentSaysWhatItsNodeHasConfirmed(t *testing.T) {
 	})
 }
 
-// The agent would take an order with an ID that it knows for a repetition, and answer without carrying it out.
+// The agent would treat an order with a known ID as a repetition, and answer without executing it.
 func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
@@ -523,7 +524,7 @@ func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 }
 
 // A beat that is held up on its way must not prolong the session: a failover counts on its end.
-func TestASessionEndsWhenItsManagerBelievesSo(t *testing.T) {
+func TestASessionEndsByTheTimeThatItsManagerExpects(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		assert.Equal(t, time.Now().Add(lease+clockMargin), w.Release("n1"), "the manager before may have reached it until now")
@@ -538,7 +539,7 @@ func TestASessionEndsWhenItsManagerBelievesSo(t *testing.T) {
 }
 
 // Another manager may lead as soon as this one has lost its store.
-func TestASessionEndsWithTheStoreOfItsManager(t *testing.T) {
+func TestASessionEndsWithTheManagersLeaseOnTheStore(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, until := w.agents["n1"], atomic.Pointer[time.Time]{}
 		until.Store(new(time.Now().Add(3 * beatInterval)))
@@ -555,8 +556,8 @@ func TestASessionEndsWithTheStoreOfItsManager(t *testing.T) {
 	})
 }
 
-// Orders may get lost while beats arrive. Who counts on the end of the session must not prolong it.
-func TestAReleasedAgentIsLeftAloneUntilItsSessionHasEnded(t *testing.T) {
+// Orders may get lost while beats arrive. A manager that relies on the end of the session must not renew it.
+func TestAReleasedAgentGetsNoRequestsUntilItsSessionHasEnded(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -585,7 +586,7 @@ func TestAClusterMayGetAnotherUUID(t *testing.T) {
 }
 
 // An event that nobody can read must not hold up the answers after it.
-func TestAnUnreadableEventIsLostNews(t *testing.T) {
+func TestAnUnreadableEventCountsAsLost(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -594,7 +595,7 @@ func TestAnUnreadableEventIsLostNews(t *testing.T) {
 		n1.publish(up)
 		n1.publish(wire.StateSet{Bucket: strings.Repeat("x", maxLine)})
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
-		assert.Equal(t, []string{"n2→n1: news of n1 were lost"}, w.crashes())
+		assert.Equal(t, []string{"n2→n1: events from the agent of n1 were lost"}, w.crashes())
 		n1.publish(up)
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
 		assert.Empty(t, w.crashes())
@@ -612,7 +613,7 @@ func TestAnAgentThatGoesOnRefusingIsNotFlooded(t *testing.T) {
 	})
 }
 
-func TestNewsWaitForAManagerThatWasAway(t *testing.T) {
+func TestEventsAreKeptForADisconnectedManager(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -631,8 +632,8 @@ func TestNewsWaitForAManagerThatWasAway(t *testing.T) {
 	})
 }
 
-// Virtual time stands still while somebody asks without a pause.
-func TestAConfusedAgentIsNotAskedAllTheTime(t *testing.T) {
+// A retry loop without a delay would keep virtual time from advancing.
+func TestARepeatedGapIsRetriedWithBackoff(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		n1.mu.Lock()

@@ -108,7 +108,7 @@ func (p *peer) wanted() (names []string) {
 	return names
 }
 
-// canSend reports whether a note can be sent now. A note about a bucket has to wait until that bucket runs.
+// canSend reports whether an update can be sent now. An update for a bucket has to wait until that bucket runs.
 func (p *peer) canSend(key updateKey) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -148,7 +148,7 @@ type workerProxy struct {
 	queue   workercmd.Queue
 	lastID  int
 	pending map[int]pendingCall
-	// starting means that the bucket is being started, again that another start was requested meanwhile.
+	// starting means that the bucket is being started. again means that another start was requested meanwhile.
 	starting, again bool
 	// pipelined has the commands that were pipelined with their predecessors, by vbucket.
 	pipelined sync.Map
@@ -269,7 +269,7 @@ func (b *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	}
 }
 
-// timeoutMargin is how much longer than the agent's own timeout a read waits. The caller waits even longer, so that it gets the specific error.
+// timeoutMargin is added to the agent's own timeout for a read. The caller waits even longer, so that it gets the specific error.
 const timeoutMargin = time.Second
 
 func (b *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {

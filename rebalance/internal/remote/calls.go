@@ -42,7 +42,7 @@ func (f *Agents) Lacks(node, feature string) bool {
 	return s != nil && !slices.Contains(s.Features, feature)
 }
 
-// Probe has the agent of witness try the engine of another node, and reports whether that is gone.
+// Probe has the agent of witness connect to the engine of another node, and reports whether that engine is gone.
 func (f *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed
 	err = f.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)

@@ -77,11 +77,11 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	}
 	p.redial(addr) // otherwise the connection may still be to an agent that the node no longer uses
 	name := p.Name(p.node)
-	leads := p.maxLease()
-	if leads <= 0 {
+	duration := p.maxLease()
+	if duration <= 0 {
 		return nil, errStoreLost
 	}
-	hello := wire.Hello{Node: name, Protocols: wire.Protocols(), Features: wire.Features, LeaseMS: leads.Milliseconds(), Former: p.Former(p.node)}
+	hello := wire.Hello{Node: name, Protocols: wire.Protocols(), Features: wire.Features, LeaseMS: duration.Milliseconds(), Former: p.Former(p.node)}
 	s := &session{cluster: p.Cluster()}
 	s.life, s.end = context.WithCancel(context.WithoutCancel(ctx))
 	err := p.callControl(ctx, s, helloTimeout, wire.HelloRequest, hello, &s.Welcome)
@@ -123,18 +123,18 @@ func (p *peer) keepAlive(ctx context.Context, s *session) {
 	defer s.end()
 
 	pause := minBackoff
-	var lasts time.Time
+	var until time.Time
 	for answered := true; !s.ended() && ctx.Err() == nil; {
 		if answered { // otherwise a delayed beat may still arrive, so the lease that it has asked for must not change
-			lasts = time.Now().Add(p.maxLease())
-			if !p.extendLease(lasts) {
+			until = time.Now().Add(p.maxLease())
+			if !p.extendLease(until) {
 				return
 			}
 		}
-		if time.Until(lasts) <= 0 {
+		if time.Until(until) <= 0 {
 			return
 		}
-		err := p.beat(ctx, s, time.Until(lasts))
+		err := p.beat(ctx, s, time.Until(until))
 		switch answered = err == nil; {
 		case answered:
 			pause = minBackoff
@@ -273,9 +273,10 @@ func (p *peer) disconnect(s *session) {
 type report struct {
 	last wire.Report
 	at   time.Time
-	// traffic is the total traffic of moves since the agent was first reached, over all of its processes.
+	// instance is the agent process that has last reported.
 	instance string
-	traffic  uint64
+	// traffic is the total traffic of moves since the agent was first reached, over all of its processes.
+	traffic uint64
 	// counted is the part of the current process's traffic that is already in traffic, or from before the agent was first reached.
 	counted uint64
 }

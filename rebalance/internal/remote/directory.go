@@ -14,7 +14,7 @@ type directory struct {
 	agents *Agents
 	// connected has the agents with a connection, by node.
 	connected map[string]*peer
-	// working means that connections are being started or ended, again that there is more to do.
+	// working means that connections are being started or ended. again means that the peers have changed meanwhile.
 	working, again bool
 }
 

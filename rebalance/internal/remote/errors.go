@@ -30,7 +30,9 @@ func (e *UnreachableError) Unwrap() error { return e.Err }
 // LostEventsError means that events were lost, so the state of the replications into a node is unknown.
 type LostEventsError struct{ Node string }
 
-func (e *LostEventsError) Error() string { return fmt.Sprintf("news of %s were lost", e.Node) }
+func (e *LostEventsError) Error() string {
+	return fmt.Sprintf("events from the agent of %s were lost", e.Node)
+}
 
 // refused reports whether an agent will keep refusing this manager until something is reconfigured.
 func refused(err error) bool {
@@ -42,7 +44,7 @@ func is[E error](err error) bool { return errors.As(err, new(E)) }
 
 // sessionEnded reports whether an answer says that the session has ended. The request can be repeated in a new one.
 func sessionEnded(err error) bool {
-	switch err.(type) { //nolint:errorlint // what an agent's work has failed with may have such a cause
+	switch err.(type) { //nolint:errorlint // the request's own error may wrap one of these
 	case *wire.NoSession, *wire.AgentRestarted:
 		return true
 	}

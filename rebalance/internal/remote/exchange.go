@@ -95,7 +95,7 @@ func (e *exchange) routeAnswer(line []byte) bool {
 	id, answer, _ := bytes.Cut(line, []byte(" "))
 	answered, ok := e.answers.LoadAndDelete(string(id))
 	if ok {
-		answered.(chan []byte) <- bytes.Clone(answer) //nolint:forcetypeassert // all are
+		answered.(chan []byte) <- bytes.Clone(answer) //nolint:forcetypeassert // ask stores only these
 	}
 	return ok || line[0] != '{'
 }

@@ -35,12 +35,12 @@ var codecs = &errdata.Codecs{
 	Unknown: func(text string, _ []error) error { return errors.New(text) },
 }
 
-// fakeAgent is the other end: it does what a test says, and notes what it was asked for.
+// fakeAgent answers as the test configures it, and records the requests.
 type fakeAgent struct {
 	node, instance string
 	features       []string
 
-	// goesOn means that it carries out the next request too, and answers both.
+	// goesOn means that it executes the next request too, and answers both.
 	goesOn atomic.Bool
 
 	mu      sync.Mutex
@@ -51,7 +51,7 @@ type fakeAgent struct {
 	answers map[string]func(r wire.Request) (any, error)
 	asked   []string
 	events  []wire.Event
-	// confused means that it only says again and again that the first events are gone.
+	// confused means that it answers every request for events with the same gap.
 	confused bool
 	// forgotten is how many of the first events are gone.
 	forgotten int
@@ -78,7 +78,7 @@ func (a *fakeAgent) now() agentState {
 	return now
 }
 
-// start lets managers in. A restarted agent is another process: it has nothing.
+// start accepts connections. A restarted agent is a new process, without state.
 func (a *fakeAgent) start(instance string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -115,17 +115,17 @@ func (a *fakeAgent) dial(ctx context.Context) (net.Conn, error) {
 	return a.network.Dialer("manager")(ctx, "tcp", a.node)
 }
 
-func (a *fakeAgent) publish(news any) {
+func (a *fakeAgent) publish(event any) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	line, _ := wire.EncodeEvent(news, codecs)
+	line, _ := wire.EncodeEvent(event, codecs)
 	line.Number = uint64(len(a.events)) + 1
 	a.events = append(a.events, line)
 	close(a.more)
 	a.more = make(chan struct{})
 }
 
-// log returns what was asked for since the last time, without beats and notes.
+// log returns the requests since the last call, without beats and updates.
 func (a *fakeAgent) log() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -204,7 +204,10 @@ func (a *fakeAgent) handle(name string, r wire.Request) (any, error) {
 		a.sessions++
 		a.session = a.instance + string(rune('a'+a.sessions))
 		a.until, a.cluster = time.Now().Add(lease), r.Cluster
-		return wire.Welcome{ClockMS: clock(), Node: a.node, Instance: a.instance, Session: a.session, Protocol: 1, Features: a.features, Buckets: a.buckets, Event: uint64(len(a.events))}, nil
+		return wire.Welcome{
+			ClockMS: clock(), Node: a.node, Instance: a.instance, Session: a.session, Protocol: 1,
+			Features: a.features, Buckets: a.buckets, Event: uint64(len(a.events)),
+		}, nil
 	}
 	if r.Cluster != a.cluster {
 		return nil, &wire.WrongCluster{Node: a.node, Cluster: a.cluster}
@@ -362,7 +365,7 @@ func withFeatures(t *testing.T, features []string, test func(t *testing.T, w *wo
 	})
 }
 
-// give passes a command to the worker's proxy, and returns where its answer arrives.
+// give passes a command to the worker's proxy, and returns a channel for its answer.
 func (w *world) give(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
 	answered := make(chan workercmd.Answer, 1)
 	pid := w.Worker(bucket, node)

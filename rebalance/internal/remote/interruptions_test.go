@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// engine carries out what reaches an agent: each request once, however often it arrives.
+// engine executes the requests that reach an agent: each one once, however often it arrives.
 type engine struct {
 	mu    sync.Mutex
 	byID  map[string]chan struct{}
@@ -57,8 +57,8 @@ func (e *engine) setStream(r wire.Request) (any, error) {
 	return nil, nil
 }
 
-// However often the connections break: every command is answered once, carried out once, and in the order of its vbucket.
-func TestInterruptionsChangeNothing(t *testing.T) {
+// However often the connections break: every command is answered once, executed once, and in the order of its vbucket.
+func TestBrokenConnectionsNeitherRepeatNorReorderCommands(t *testing.T) {
 	for seed := range uint64(5) {
 		within(t, func(t *testing.T, w *world) {
 			random, delays := rand.New(rand.NewPCG(seed, 1)), rand.New(rand.NewPCG(seed, 2))

@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// Options configure a [Agents]. The functions may be called from any goroutine.
+// Options configure [Agents]. The functions may be called from any goroutine.
 type Options struct {
 	System *actors.System
 	// Peer returns the address at which a node's agent listens, as host:port. It is called for each new connection.

@@ -38,7 +38,7 @@ const (
 type peer struct {
 	*Options
 	node string
-	// control carries the session and the events, orders everything else, so that a large answer does not delay a beat.
+	// control is the connection for the session and the events, and orders for everything else, so that a large answer does not delay a beat.
 	control, orders *http.Client
 	events          *eventStream
 	updates         updates
@@ -148,7 +148,7 @@ type request struct {
 	steady bool
 	// next is the command that the agent may start as soon as this one has succeeded.
 	next *wire.Next
-	// id is set if the request was already sent ahead. begun is then its answer, if there is one.
+	// id is set if the request was already sent ahead. earlyAnswer is then its answer, if there is one.
 	id          string
 	earlyAnswer *wire.Answer
 }
@@ -241,14 +241,14 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 			return nil, &UnreachableError{p.node, why}
 		}
 		if limit == nil {
-			patience := retryTimeout
+			timeout := retryTimeout
 			if known.State == Connecting {
-				patience -= time.Since(known.Since)
+				timeout -= time.Since(known.Since)
 			}
 			if r.awaitTimeout > 0 {
-				patience = min(patience, r.awaitTimeout)
+				timeout = min(timeout, r.awaitTimeout)
 			}
-			limit = time.After(patience)
+			limit = time.After(timeout)
 		}
 		select {
 		case <-changed:

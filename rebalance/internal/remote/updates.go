@@ -11,9 +11,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-// updates are settings and state that an agent must have. Only the newest note of each kind is sent, and all of them again in each session.
+// updates are settings and state that an agent must have. Only the newest update of each kind is sent, and all of them again in each session.
 type updates struct {
-	// due signals that there may be notes to send.
+	// due signals that there may be updates to send.
 	due chan struct{}
 
 	mu      sync.Mutex
@@ -21,7 +21,7 @@ type updates struct {
 	pending []updateKey
 }
 
-// updateKey identifies a kind of note: the request that carries it, and the bucket or node that it is about.
+// updateKey identifies a kind of update: the request that carries it, and the bucket or node that it is about.
 type updateKey struct{ request, about string }
 
 func (n *updates) set(key updateKey, value any) {
@@ -44,7 +44,7 @@ func (n *updates) change(key updateKey, value any) {
 	}
 }
 
-// add queues a note for sending. n.mu must be held.
+// add queues an update for sending. n.mu must be held.
 func (n *updates) add(key updateKey) {
 	if !slices.Contains(n.pending, key) {
 		n.pending = append(n.pending, key)
@@ -59,10 +59,10 @@ func (n *updates) wake() {
 	}
 }
 
-// forget drops a note.
+// forget drops an update.
 func (n *updates) forget(key updateKey) { n.retain(func(k updateKey) bool { return k != key }) }
 
-// retain drops the notes for which keep is false.
+// retain drops the updates for which keep is false.
 func (n *updates) retain(keep func(updateKey) bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -70,7 +70,7 @@ func (n *updates) retain(keep func(updateKey) bool) {
 	n.pending = slices.DeleteFunc(n.pending, func(key updateKey) bool { return !keep(key) })
 }
 
-// resendAll queues all notes again.
+// resendAll queues all updates again.
 func (n *updates) resendAll() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -79,7 +79,7 @@ func (n *updates) resendAll() {
 	}
 }
 
-// failed queues a note again, unless it was dropped meanwhile.
+// failed queues an update again, unless it was dropped meanwhile.
 func (n *updates) failed(key updateKey) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -88,7 +88,7 @@ func (n *updates) failed(key updateKey) {
 	}
 }
 
-// next takes the first note that can be sent now from the queue.
+// next takes the first update that can be sent now from the queue.
 func (n *updates) next(possible func(updateKey) bool) (key updateKey, value any, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -101,11 +101,11 @@ func (n *updates) next(possible func(updateKey) bool) (key updateKey, value any,
 	return key, n.values[key], true
 }
 
-// sendUpdates sends the agent its notes.
+// sendUpdates sends the agent its updates.
 func (p *peer) sendUpdates(ctx context.Context, s *session) {
 	p.endUnserved(ctx, s)
 	for ctx.Err() == nil {
-		key, note, ok := p.updates.next(p.canSend)
+		key, update, ok := p.updates.next(p.canSend)
 		if !ok {
 			select {
 			case <-p.updates.due:
@@ -113,7 +113,7 @@ func (p *peer) sendUpdates(ctx context.Context, s *session) {
 			}
 			continue
 		}
-		if err := p.sendUpdate(ctx, key, note); err != nil && ctx.Err() == nil {
+		if err := p.sendUpdate(ctx, key, update); err != nil && ctx.Err() == nil {
 			p.Log.Debug("agent_not_told", "part", "agents", "node", p.node, "what", key.request, "err", err)
 			p.updates.failed(key)
 			sleep(ctx, maxBackoff, nil)
@@ -121,10 +121,10 @@ func (p *peer) sendUpdates(ctx context.Context, s *session) {
 	}
 }
 
-// updateTimeout is the timeout for sending a note.
+// updateTimeout is the timeout for sending an update.
 const updateTimeout = 5 * time.Second
 
-func (p *peer) sendUpdate(ctx context.Context, key updateKey, note any) error {
+func (p *peer) sendUpdate(ctx context.Context, key updateKey, update any) error {
 	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
 	defer cancel()
 	switch key.request {
@@ -132,7 +132,7 @@ func (p *peer) sendUpdate(ctx context.Context, key updateKey, note any) error {
 		_, err := p.reconcile(ctx, key.about)
 		return err
 	case wire.NodeRequest:
-		return p.call(ctx, key.request, "", note, nil)
+		return p.call(ctx, key.request, "", update, nil)
 	}
-	return p.call(ctx, key.request, key.about, note, nil)
+	return p.call(ctx, key.request, key.about, update, nil)
 }

@@ -25,7 +25,7 @@ func TestAMapCountsNodesAsNodesExtDoes(t *testing.T) {
 	assert.Equal(t, []string{"a:1", "127.0.0.1:3"}, c.Addrs())
 }
 
-func TestAMapThatCannotBeUsed(t *testing.T) {
+func TestAnUnusableMapIsRefused(t *testing.T) {
 	_, err := new(Options).parse([]byte(`{"rev":3,"nodesExt":[]}`), "h:1", nil)
 	assert.ErrorIs(t, err, ErrNoMap)
 	_, err = new(Options).parse([]byte(`{"rev":3,"nodesExt":[{}],"vBucketServerMap":{"vBucketMap":[[0],[1]]}}`), "h:1", nil)
@@ -34,7 +34,7 @@ func TestAMapThatCannotBeUsed(t *testing.T) {
 	assert.ErrorContains(t, err, "cluster configuration")
 }
 
-func TestTheOrderOfMaps(t *testing.T) {
+func TestMapsAreOrderedByEpochAndRevision(t *testing.T) {
 	at := func(epoch, rev int64) *Map { return &Map{Epoch: epoch, Rev: rev} }
 	assert.True(t, at(1, 1).NewerThan(nil))
 	assert.True(t, at(1, 2).NewerThan(at(1, 1)))

@@ -22,7 +22,7 @@ const (
 )
 
 // Map returns the newest map that the client has seen. If the client has no map yet and every seed fails permanently, as with a wrong
-// password, Map fails at once. So it does if the seeds have different buckets of that name.
+// password, Map fails at once. It also fails at once if the seeds have different buckets of that name.
 func (c *Client) Map(ctx context.Context) (*Map, error) {
 	if m, err := c.latest(); m != nil || err != nil {
 		return m, err

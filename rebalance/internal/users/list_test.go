@@ -46,7 +46,7 @@ func TestAStoredUserKeepsItsPasswordDuringARotation(t *testing.T) {
 }
 
 // An engine refuses its whole file if one entry is wrong.
-func TestUnfitUsersAreRefused(t *testing.T) {
+func TestInvalidUsersAreRefused(t *testing.T) {
 	for _, c := range []struct{ name, role, password, want string }{
 		{"", "data_reader:b", password, "the name"},
 		{"@system", "data_reader:b", password, "the name"},

@@ -87,7 +87,7 @@ func (s *Service) Add(ctx context.Context, u cluster.NewUser) error {
 func (s *Service) Restore(ctx context.Context, saved cluster.SavedUsers) error {
 	var accounts List
 	if json.Unmarshal(saved.Accounts, &accounts) != nil { // the error might quote a hash
-		return invalid("the accounts are not those of a store")
+		return invalid("the saved accounts are malformed")
 	}
 	if len(accounts) == 0 {
 		return nil

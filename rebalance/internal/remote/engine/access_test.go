@@ -33,7 +33,7 @@ func TestLoginsAreCheckedByTheEngine(t *testing.T) {
 	require.NoError(t, open.MayChange(t.Context(), kv.Credentials{}, ""))
 }
 
-func TestAnAgentSaysWhichEngineIsAtAnAddress(t *testing.T) {
+func TestAnAgentReportsWhichEngineIsAtAnAddress(t *testing.T) {
 	b, other := start(t, kvnode.Options{}), start(t, kvnode.Options{})
 	list, err := ListAt(t.Context(), b.call, "n1", other.node.Addr())
 	require.NoError(t, err)
@@ -85,7 +85,7 @@ func TestDocumentsCanBeReadThroughTheAgent(t *testing.T) {
 		assert.Equal(t, direct, collected(t, Through(b.call, "n1"), of))
 	}
 
-	// An answer that got lost is given again.
+	// A lost answer is sent again.
 	first, err := b.engine.documents(t.Context(), "orders", Question{Seqno: written})
 	require.NoError(t, err)
 	next := Question{Connection: first.(page).Reader, Page: 2}

@@ -11,7 +11,7 @@ import (
 )
 
 // Managers and agents of neighbouring releases understand each other.
-func TestWhatWasSaidAboutEnginesIsUnderstood(t *testing.T) {
+func TestEngineRequestsOfOlderReleasesCanBeDecoded(t *testing.T) {
 	wiretest.Check(t, "../../../testdata/protocol/1/engine.txt", []wiretest.Message{
 		wiretest.Of("request", Question{}),
 		wiretest.Of("order", order[json.RawMessage]{Command: []byte(`{}`)}),

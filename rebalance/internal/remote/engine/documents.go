@@ -89,7 +89,7 @@ func (e *Engine) documents(ctx context.Context, bucket string, q Question) (any,
 func (e *Engine) read(ctx context.Context, of Copy) (*reader, error) {
 	life, end := context.WithCancel(e.life) //nolint:gosec // the reader ends it
 	stop := context.AfterFunc(ctx, end)
-	all, done, err := e.direct().Documents(life, of) //nolint:contextcheck // so does what it reads from
+	all, done, err := e.direct().Documents(life, of) //nolint:contextcheck // the connection outlives the request
 	if !stop() && err == nil {
 		done()
 		err = context.Cause(ctx)

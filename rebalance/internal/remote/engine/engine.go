@@ -70,7 +70,7 @@ type Engine struct {
 	// publishing is the lock that is held to compare the engine's map with a new one and replace it.
 	publishing enginecmd.KeyedLock
 
-	life context.Context //nolint:containedctx // of all requests
+	life context.Context //nolint:containedctx // the parent of all requests
 	end  context.CancelFunc
 	mu   sync.Mutex
 	work sync.WaitGroup
@@ -124,9 +124,9 @@ const maxTimeout = time.Hour
 
 // Do executes a command and returns its answer. An older map never replaces a newer one.
 func (e *Engine) Do(
-	ctx context.Context, bucket string, runsAlone bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
+	ctx context.Context, bucket string, exclusive bool, do func(ctx context.Context, at enginecmd.Engine) (any, error),
 ) (answer any, err error) {
-	err = e.connections.Do(ctx, bucket, runsAlone, func(ctx context.Context, at enginecmd.Engine) (err error) {
+	err = e.connections.Do(ctx, bucket, exclusive, func(ctx context.Context, at enginecmd.Engine) (err error) {
 		at.Publishing, at.Meter = &e.publishing, e.Meter
 		answer, err = do(ctx, at)
 		return err

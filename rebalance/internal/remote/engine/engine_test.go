@@ -35,7 +35,7 @@ type agent struct {
 	engine *Engine
 	// away means that the agent does not answer.
 	away atomic.Bool
-	// waiting gets something from each request that waits for it.
+	// waiting receives a signal from each request that blocks because of away.
 	waiting chan struct{}
 }
 
@@ -114,14 +114,14 @@ func (b *agent) direct(t *testing.T, bucket string) engineconn.KV {
 	return server
 }
 
-// ask returns what sends a command, and returns its answer.
+// ask returns a function that sends a command and returns its answer.
 func ask[R any](c enginecmd.Command[R]) func(ctx context.Context, send enginecmd.Send) (any, error) {
 	return func(ctx context.Context, send enginecmd.Send) (any, error) {
 		return enginecmd.Ask(ctx, send, 0, "n1", "orders", c)
 	}
 }
 
-// Whatever an engine is asked for, the answer is the same through the agent as over a connection of one's own.
+// Every command has the same answer through the agent as over a direct connection.
 func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	require.NoError(t, b.direct(t, "orders").SetVBucket(t.Context(), 1, mcbp.VBucketActive, [][]string{{"n1", ""}}))
@@ -179,7 +179,7 @@ func TestClientsAreNotAdmittedToACopyWithAnotherUUID(t *testing.T) {
 	assert.NoError(t, admit(shut.Copies[1].UUID))
 }
 
-func TestAnOlderMapReplacesNoNewerOne(t *testing.T) {
+func TestAnOlderMapDoesNotReplaceANewerOne(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	ctx, send := t.Context(), Send(b.call)
 	publish := func(epoch, revision int64) error {
@@ -208,7 +208,7 @@ func (b *agent) line(t *testing.T) *Line {
 	return line
 }
 
-func TestAManagerHearsWhenTheEngineIsLost(t *testing.T) {
+func TestAManagerNoticesWhenTheEngineIsLost(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	line := b.line(t)
 	lost, err := line.Connected(t.Context())
@@ -231,7 +231,7 @@ func TestAManagerHearsWhenTheEngineIsLost(t *testing.T) {
 	require.ErrorAs(t, err, &failed)
 }
 
-func TestNobodyTakesClientsForAdmittedThatAnotherHasShutOut(t *testing.T) {
+func TestDisablingTrafficInvalidatesTheCacheOfOtherConnections(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	ctx, send := t.Context(), Send(b.call)
 	admits := func() bool {
@@ -260,8 +260,8 @@ func (refusing) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, error
 }
 func (refusing) Close() error { return nil }
 
-// A connection that could not be made waits before it tries again. So it must not be replaced by one that does not know.
-func TestAnEngineThatRefusesIsLeftInPeaceForAWhile(t *testing.T) {
+// A connection that could not be made waits before it tries again. A new connection would not, so the pool must keep the old one.
+func TestARefusedConnectionKeepsItsBackoff(t *testing.T) {
 	dialled := 0
 	b := &agent{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (engineconn.KV, error) {
 		dialled++
@@ -278,7 +278,7 @@ func TestAnEngineThatRefusesIsLeftInPeaceForAWhile(t *testing.T) {
 	assert.Equal(t, 1, dialled)
 }
 
-func TestAClosedLineAsksNobody(t *testing.T) {
+func TestClosingALineEndsItsRequests(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	b.away.Store(true)
 	line, ended := b.line(t), make(chan error)
@@ -293,7 +293,7 @@ func TestAClosedLineAsksNobody(t *testing.T) {
 	require.ErrorIs(t, err, kv.ErrClosed)
 }
 
-func TestTheAgentGivesUpBeforeTheManager(t *testing.T) {
+func TestTheAgentTimesOutBeforeTheManager(t *testing.T) {
 	var asked order[any]
 	send := Send(func(_ context.Context, _, _, _ string, args, _ any) error {
 		asked = args.(order[any])
@@ -306,7 +306,7 @@ func TestTheAgentGivesUpBeforeTheManager(t *testing.T) {
 	assert.Zero(t, asked.Limit())
 }
 
-func TestAnEngineThatIsClosedAnswersNobody(t *testing.T) {
+func TestAClosedEngineRefusesRequests(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	require.NoError(t, b.engine.Close())
 	require.ErrorIs(t, enginecmd.Tell(t.Context(), Send(b.call), 0, "n1", "orders", enginecmd.Reach{}), kv.ErrClosed)

@@ -22,7 +22,7 @@ import (
 // healthChecker is the connection for health checks of the engine, shared by all managers. While the engine is frozen, the attempt to connect stays
 // open, so that the engine counts as up as soon as it responds.
 type healthChecker struct {
-	life    context.Context //nolint:containedctx // of all attempts
+	life    context.Context //nolint:containedctx // the parent of all attempts
 	connect func(ctx context.Context) (health.Connection, error)
 	// timeout is the timeout of the first request.
 	timeout time.Duration
@@ -166,7 +166,7 @@ func (e *Engine) handshake(ctx context.Context) error {
 var errBroken = &health.Trouble{Problem: cluster.NodeOther, Reason: "the connection between agent and engine has broken"}
 
 func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, error) {
-	a := e.checker.attempt() //nolint:contextcheck // it goes on for whoever asks next
+	a := e.checker.attempt() //nolint:contextcheck // the attempt outlives this request
 	select {
 	case <-a.done:
 	case <-ctx.Done():

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
-func TestAnEngineSaysHowItIsThroughItsAgent(t *testing.T) {
+func TestAnEnginesHealthIsCheckedThroughItsAgent(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	connect := Health(b.call, time.Minute)
 	c, err := connect(t.Context(), "n1")
@@ -65,7 +65,7 @@ func (f *frozen) Version(ctx context.Context) (string, error) { return "8", f.No
 func (f *frozen) Done() <-chan struct{}                       { return f.done }
 func (f *frozen) Close() error                                { return nil }
 
-func TestAFrozenEngineIsNoMissingAgent(t *testing.T) {
+func TestAFrozenEngineIsNotMistakenForAMissingAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		engine := &frozen{awake: make(chan struct{}), done: make(chan struct{})}
 		b := &agent{engine: New(Options{Frozen: time.Minute})}

@@ -8,20 +8,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// Line is a [enginecmd.Line] through a node's agent. Its methods may be called from any goroutine.
+// Line is an [enginecmd.Line] through a node's agent. Its methods may be called from any goroutine.
 type Line struct {
 	call         Caller
 	node, bucket string
 
 	mu   sync.Mutex
-	life context.Context //nolint:containedctx // of all requests
+	life context.Context //nolint:containedctx // the parent of all requests
 	end  context.CancelCauseFunc
 	// lost is closed when the latest connection to the engine breaks.
 	lost <-chan struct{}
 	work sync.WaitGroup
 }
 
-// NewLine returns a line. It sends no requests before the first call of Connected.
+// NewLine returns a line to a node's engine. It sends no requests before the first call of Connected.
 func NewLine(call Caller, node, bucket string) *Line {
 	l := &Line{call: call, node: node, bucket: bucket}
 	l.life, l.end = context.WithCancelCause(context.Background())
@@ -43,7 +43,7 @@ func (l *Line) Connected(ctx context.Context) (lost <-chan struct{}, err error) 
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(l.life, func() { cancel(context.Cause(l.life)) })() //nolint:contextcheck // it ends with whichever is first
+	defer context.AfterFunc(l.life, func() { cancel(context.Cause(l.life)) })() //nolint:contextcheck // the request ends with either context
 	var id uint64
 	if err := l.call(ctx, l.node, "connect", l.bucket, Question{LimitMS: LimitOf(ctx)}, &id); err != nil {
 		return nil, err

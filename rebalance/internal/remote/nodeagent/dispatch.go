@@ -44,7 +44,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())
 	defer cancel(nil)
-	defer context.AfterFunc(s.ctx, func() { cancel(errClosed) })() //nolint:contextcheck // it ends with whichever is first
+	defer context.AfterFunc(s.ctx, func() { cancel(errClosed) })() //nolint:contextcheck // the request ends with either context
 	if name == wire.ExchangeRequest {
 		s.exchange(ctx, w, r)
 		return
@@ -169,7 +169,7 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 	if !w.changes {
 		return s.withNext(ctx, r, s.runQuery(ctx, r, w))
 	}
-	one, err := s.order(name, r, w, s.Clock.Now()) //nolint:contextcheck // it goes on when the connection ends
+	one, err := s.order(name, r, w, s.Clock.Now()) //nolint:contextcheck // a change outlives the connection
 	if err != nil {
 		return s.encode(nil, err)
 	}
@@ -230,7 +230,7 @@ func (s *server) runQuery(ctx context.Context, r *wire.Request, w work) []byte {
 		return nil
 	}
 	if err == nil {
-		s.beginNext(r) //nolint:contextcheck // it goes on when the connection ends
+		s.beginNext(r) //nolint:contextcheck // a change outlives the connection
 	}
 	answer := s.result(value, err)
 	shorten(&answer, r)
@@ -267,7 +267,7 @@ func (s *server) order(name string, r *wire.Request, w work, arrived time.Time) 
 	outcome, led := w.begin(), s.sessionCtx
 	s.running.Go(func() {
 		stack.Grow()
-		ctx := s.ctx //nolint:contextcheck // the same
+		ctx := s.ctx //nolint:contextcheck // a change outlives the connection
 		if w.endsWithSession {
 			ctx = led
 		}

@@ -1,4 +1,4 @@
-// Package nodeagent is "shearpin agent": the process beside a KV node that runs the replications into that node.
+// Package nodeagent is "shearpin agent": the process on a KV node's machine that runs the replications into that node.
 //
 // It accepts commands from one manager at a time, as long as that manager renews its session, and changes nothing by itself. Package
 // bucketworker decides which commands run, and in which order.
@@ -112,8 +112,8 @@ func Open(ctx context.Context, o Options) (*Host, error) {
 		System: h.system, Dial: h.dial, Replicate: h.replicate, Endpoint: h.nodes.find, Log: o.Log, SupervisorEvents: h.supervisorEvents,
 		PollsProducers: true,
 		StateSet: func(bucket, node string, s workercmd.CopyState) {
-			if now := h.server.Load(); now != nil {
-				now.StateSet(bucket, node, s)
+			if current := h.server.Load(); current != nil {
+				current.StateSet(bucket, node, s)
 			}
 		},
 	})
@@ -178,8 +178,8 @@ func (h *Host) replicate(bucket, node string, s bucketworker.Settings) (child su
 
 // hasLeader reports whether the agent obeys a manager now.
 func (h *Host) hasLeader() bool {
-	now := h.server.Load()
-	return now != nil && now.HasLeader()
+	current := h.server.Load()
+	return current != nil && current.HasLeader()
 }
 
 // addProblems adds the agent's own problems to a report. It also triggers lookups of all node names, so that their addresses are known when a failover
@@ -197,8 +197,8 @@ func (h *Host) addProblems(ctx context.Context, report *hoststat.Report) {
 
 // ServeHTTP handles managers' requests.
 func (h *Host) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if now := h.server.Load(); now != nil {
-		now.ServeHTTP(w, r)
+	if current := h.server.Load(); current != nil {
+		current.ServeHTTP(w, r)
 		return
 	}
 	http.Error(w, "the agent is starting or shutting down", http.StatusServiceUnavailable)
@@ -254,8 +254,8 @@ func (h *Host) Root() *actors.PID { return h.root }
 
 // Status returns the state of the agent and its manager. It is empty while the server restarts.
 func (h *Host) Status() Status {
-	if now := h.server.Load(); now != nil {
-		return now.Status()
+	if current := h.server.Load(); current != nil {
+		return current.Status()
 	}
 	return Status{}
 }

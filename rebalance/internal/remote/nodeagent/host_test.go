@@ -52,7 +52,7 @@ func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 
 func discard() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
-// Managers have to start everything again that went with the pool, so the agent has to look like another process.
+// Managers must restart the replications that were lost with the pool, so the agent must appear as a new process.
 func TestAnAgentThatHasLostItsReplicationsCountsAsRestarted(t *testing.T) {
 	state := filepath.Join(t.TempDir(), "agent.state")
 	synctest.Test(t, func(t *testing.T) {
@@ -77,12 +77,12 @@ func TestOneAgentPerNode(t *testing.T) {
 		require.ErrorIs(t, err, ErrStateInUse)
 		var where *StateError
 		require.ErrorAs(t, err, &where)
-		assert.EqualError(t, err, where.Error(), "which process has failed is no news")
+		assert.EqualError(t, err, where.Error(), "the error does not name the failed process")
 		require.NoError(t, h.Close(t.Context()))
 	})
 }
 
-func TestAnAgentWithoutAManagerSaysSoOnceAMinute(t *testing.T) {
+func TestAnAgentWithoutAManagerLogsThatOnceAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var said bytes.Buffer
 		h, err := open(t, "", slog.New(slog.NewTextHandler(&said, nil)))

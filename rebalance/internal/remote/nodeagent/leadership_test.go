@@ -102,7 +102,7 @@ func TestASessionEndsWithItsLease(t *testing.T) {
 	assert.True(t, l.expire(start))
 }
 
-func TestANodeThatWasTakenOverChangesSides(t *testing.T) {
+func TestANodeThatWasTakenOverJoinsTheNewCluster(t *testing.T) {
 	l := led(t)
 	h := helloTo("n1")
 	h.Former = []string{"b", "c"}

@@ -30,20 +30,20 @@ type rival struct {
 	last uint16
 }
 
-// rivalry knows whose orders the node may hear of.
+// rivalry tracks which manager's orders may reach the node.
 type rivalry struct {
 	*site
 	rivals []*rival
-	// leads is who was last welcomed, until its lease ends.
+	// leads is the manager that last got a session, until its lease ends.
 	leads int
 	until time.Time
-	// of says who has ordered the change of a vbucket. Each vbucket is changed once.
+	// of records which manager has ordered the change of a vbucket. Each vbucket is changed once.
 	of       map[uint16]int
 	outcomes map[uint16][]<-chan error
 	wrong    []string
 }
 
-// heard is called when the node is told to change a vbucket.
+// heard is called when the node gets a change of a vbucket.
 func (r *rivalry) heard(vb uint16) {
 	from, known := r.of[vb]
 	switch {
@@ -81,7 +81,7 @@ func (r *rivalry) order(i int, again bool) {
 	r.outcomes[m.last] = append(r.outcomes[m.last], m.later(fmt.Sprint("order ", m.last), activate(3, m.last)))
 }
 
-// step is one thing that happens. who is the manager, if it is about one.
+// step is one random event. who is the manager that it concerns, if any.
 type step struct{ What, Who int }
 
 func (r *rivalry) step(s step) {
@@ -104,8 +104,8 @@ func (r *rivalry) step(s step) {
 	synctest.Wait()
 }
 
-// Whatever happens, a node hears only of the orders of the last manager, during its session, and of each once.
-func TestRandomStoriesOfManagersThatAllBelieveToLead(t *testing.T) {
+// A node only ever gets the orders of the latest manager, during its session, and each of them once.
+func TestOnlyTheLatestOfRivalManagersReachesTheNode(t *testing.T) {
 	steps := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step {
 		return step{rapid.IntRange(0, 8).Draw(t, "what"), rapid.IntRange(0, 2).Draw(t, "who")}
 	}), 1, 40)

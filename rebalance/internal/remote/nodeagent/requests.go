@@ -209,7 +209,7 @@ func (s *server) handlers() map[string]engine.Handler {
 	return own
 }
 
-// change is [query] for a request that changes something.
+// change is like [query], but for a request that changes something.
 func change[T any](do func(ctx context.Context, bucket string, args T) (any, error)) engine.Handler {
 	return engine.Handler{Changes: true, Do: query(do).Do}
 }

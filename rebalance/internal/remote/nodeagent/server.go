@@ -89,7 +89,7 @@ type server struct {
 
 var _ http.Handler = (*server)(nil)
 
-var errClosed = errors.New("the agent is ending")
+var errClosed = errors.New("the agent is shutting down")
 
 // newServer opens the state file. It fails with [ErrStateInUse] if another server has it open.
 func newServer(o serverOptions) (*server, error) {
@@ -101,7 +101,8 @@ func newServer(o serverOptions) (*server, error) {
 		o.Clock = bootClock{}
 	}
 	s := &server{
-		serverOptions: o, started: o.Clock.Now(), file: file, events: newEventLog(), bodies: semaphore.NewWeighted(maxBodies), changing: make(chan struct{}, 1), orders: newOrders(),
+		serverOptions: o, started: o.Clock.Now(), file: file, events: newEventLog(), orders: newOrders(),
+		bodies: semaphore.NewWeighted(maxBodies), changing: make(chan struct{}, 1),
 		leadership: leadership{node: o.Node, instance: rand.Text(), leader: file.slot.leader, lastSessionEnd: o.Clock.Now()},
 	}
 	s.requests = s.handlers()

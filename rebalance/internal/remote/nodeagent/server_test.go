@@ -43,7 +43,7 @@ var errs = &errdata.Codecs{
 	},
 }
 
-// fakeEngine is a KV node that says what it is told, and may take its time.
+// fakeEngine is a KV node that records its requests, and can delay its answers.
 type fakeEngine struct {
 	engineconn.KV
 	mu   sync.Mutex
@@ -51,7 +51,7 @@ type fakeEngine struct {
 	// slow holds back the answers for a vbucket until it is closed. away is closed when the node can be connected to.
 	slow map[uint16]chan struct{}
 	away chan struct{}
-	// hears is called when it is told something.
+	// hears is called for each request.
 	hears func(vb uint16)
 }
 
@@ -135,7 +135,7 @@ func (replications) Heard() map[string]time.Time { return map[string]time.Time{"
 func (replications) Suspend()                    {}
 func (replications) Continue()                   {}
 
-// site is an agent in a bubble, with its server and its engine.
+// site is an agent in virtual time, with its server and its engine.
 type site struct {
 	t      *testing.T
 	server *server
@@ -146,13 +146,16 @@ type site struct {
 	system   *actors.System
 	path     string
 	ids      int
-	// busy holds up the start of the bucket "slow" until it is closed, and with it all that begins or ends later.
+	// busy holds up the start of the bucket "slow" until it is closed, and so all later starts and stops.
 	busy chan struct{}
 }
 
 func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, engine: &fakeEngine{slow: map[uint16]chan struct{}{}, away: make(chan struct{})}, events: actors.NewBus[dcp.Event](), path: path, busy: make(chan struct{})}
+		s := &site{
+			t: t, engine: &fakeEngine{slow: map[uint16]chan struct{}{}, away: make(chan struct{})},
+			events: actors.NewBus[dcp.Event](), path: path, busy: make(chan struct{}),
+		}
 		s.engine.come()
 		log := slog.New(slog.DiscardHandler)
 		s.system = actors.NewSystem(actors.Options{Logger: log})
@@ -270,7 +273,7 @@ func (m *manager) later(id string, c workercmd.Command) <-chan error {
 	return begun(func() error { return m.commandAs(id, c) })
 }
 
-// begun calls f in a goroutine, waits until nothing more happens, and returns where its outcome comes.
+// begun calls f in a goroutine, waits until all goroutines block, and returns a channel for its result.
 func begun(f func() error) <-chan error {
 	outcome := make(chan error, 1)
 	go func() { outcome <- f() }()
@@ -299,7 +302,7 @@ func TestAManagerCommandsAnAgent(t *testing.T) {
 	})
 }
 
-func TestARequestThatArrivesAgainIsCarriedOutOnce(t *testing.T) {
+func TestARepeatedRequestIsExecutedOnce(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -408,7 +411,7 @@ func TestASessionEndsWithoutBeats(t *testing.T) {
 	})
 }
 
-func TestWhatHasNotReachedTheNodeEndsWithTheSession(t *testing.T) {
+func TestUnsentCommandsEndWithTheSession(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -431,8 +434,8 @@ func TestWhatHasNotReachedTheNodeEndsWithTheSession(t *testing.T) {
 	})
 }
 
-// The answer to a hello may get lost. Whoever gives a node up counts from the last beat that was answered.
-func TestAHelloDoesNotProlongWhatWasAskedForBefore(t *testing.T) {
+// The answer to a hello may get lost. A failover counts from the last beat that was answered.
+func TestAHelloDoesNotExtendTheLeaseOfEarlierCommands(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -451,7 +454,7 @@ func TestAHelloDoesNotProlongWhatWasAskedForBefore(t *testing.T) {
 }
 
 // A manager whose first session was interrupted has not prepared anything yet. The orders of the one before it may still be under way.
-func TestAnInterruptionPreparesNoAgent(t *testing.T) {
+func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		old, next := s.manager("m1", 1), s.manager("m2", 2)
 		old.leads(3)
@@ -475,8 +478,8 @@ func TestAnInterruptionPreparesNoAgent(t *testing.T) {
 	})
 }
 
-// A node that is given up must not begin anything once it was told to end, even if that has to wait for another bucket.
-func TestWhatIsToEndBeginsNothing(t *testing.T) {
+// After an end request, the agent of a failed-over node must start no command, even if the request has to wait for another bucket.
+func TestABucketThatIsEndingStartsNoCommand(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -496,7 +499,7 @@ func TestWhatIsToEndBeginsNothing(t *testing.T) {
 	})
 }
 
-func TestTooLate(t *testing.T) {
+func TestARequestThatCannotStartInTimeIsRefused(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -507,7 +510,7 @@ func TestTooLate(t *testing.T) {
 	})
 }
 
-// reader reads a stream of news.
+// reader reads a stream of events.
 type reader struct {
 	http.ResponseWriter
 	*io.PipeWriter
@@ -516,12 +519,12 @@ type reader struct {
 func (r reader) Write(text []byte) (int, error) { return r.PipeWriter.Write(text) }
 func (r reader) Flush()                         {}
 
-// news reads the news after a number, line by line. The channel is closed at their end.
-func (m *manager) news(ctx context.Context, after uint64) <-chan string {
+// events reads the events after a number, line by line. The channel is closed at their end.
+func (m *manager) events(ctx context.Context, after uint64) <-chan string {
 	return m.exchange(ctx, wire.EventsRequest, after, strings.NewReader(""))
 }
 
-// exchange is news, but also sends orders.
+// exchange is like events, but also sends orders.
 func (m *manager) exchange(ctx context.Context, name string, after uint64, orders io.Reader) <-chan string {
 	args, err := json.Marshal(wire.Events{After: after})
 	require.NoError(m.t, err)
@@ -548,12 +551,12 @@ func (m *manager) exchange(ctx context.Context, name string, after uint64, order
 	return lines
 }
 
-func TestNewsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
+func TestEventsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
 		ctx, leave := context.WithCancel(t.Context())
-		lines := m.news(ctx, 0)
+		lines := m.events(ctx, 0)
 		s.events.Publish(dcp.StreamEnded{VB: 1})
 		assert.Contains(t, <-lines, `"number":1,"kind":"stream_ended"`)
 		actortest.Elapse(time.Minute)
@@ -569,7 +572,7 @@ func TestNewsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
 		_, open := <-lines
 		assert.False(t, open)
 
-		last := m.news(t.Context(), 1)
+		last := m.events(t.Context(), 1)
 		assert.Contains(t, <-last, `"number":2`)
 		require.NoError(t, s.manager("m2", 2).hello())
 		assert.Contains(t, <-last, "old_term")
@@ -578,7 +581,7 @@ func TestNewsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
 	})
 }
 
-func TestOrdersAreAnsweredAmongTheNews(t *testing.T) {
+func TestOrdersAreAnsweredInTheStreamOfEvents(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -618,7 +621,7 @@ func TestOrdersAreAnsweredAmongTheNews(t *testing.T) {
 	})
 }
 
-func TestNewsAreBounded(t *testing.T) {
+func TestTheEventLogIsBounded(t *testing.T) {
 	n := newEventLog()
 	n.max = 1000
 	for range 3 {
@@ -639,7 +642,7 @@ func TestNewsAreBounded(t *testing.T) {
 	<-more
 }
 
-func TestAnswersAreForgotten(t *testing.T) {
+func TestStoredAnswersExpire(t *testing.T) {
 	o := newOrders()
 	for i := range 3 {
 		one, err := o.begin(orderID{"m1", fmt.Sprint(i)})
@@ -662,7 +665,7 @@ func TestAnswersAreForgotten(t *testing.T) {
 	assert.Equal(t, &dcp.OverloadedError{What: "requests", Limit: maxOrders}, err)
 }
 
-func TestRequestsThatAreNone(t *testing.T) {
+func TestMalformedHTTPRequestsAreRefused(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		for _, c := range []struct {
 			method, path, body string

@@ -47,8 +47,8 @@ func TestAnAgentRemembersWhoLeads(t *testing.T) {
 	assert.ErrorContains(t, err, "agent of n1")
 }
 
-// A write is cut off at every byte. The last leader that was kept, or the next, must be there.
-func TestAWriteThatIsCutOffLosesNothing(t *testing.T) {
+// A write is cut off at every byte. The file must then have the last saved leader, or the new one.
+func TestAnInterruptedWriteOfTheStateLosesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "agent.state")
 	s := opened(t, path)
 	require.NoError(t, s.save(leaderOf(7)))
@@ -84,7 +84,7 @@ func TestEveryFormatCanBeRead(t *testing.T) {
 	}
 }
 
-func TestFilesThatAreNoState(t *testing.T) {
+func TestUnusableStateFilesAreRefused(t *testing.T) {
 	dir := t.TempDir()
 	for text, want := range map[string]error{
 		"nodes:\n  - {name: n1}\n":      errUnreadable,
@@ -112,7 +112,7 @@ func TestFilesThatAreNoState(t *testing.T) {
 	}
 }
 
-func TestWithoutAFileALeaderIsKnownUntilTheEnd(t *testing.T) {
+func TestWithoutAFileTheLeaderIsKeptInMemory(t *testing.T) {
 	s := opened(t, "")
 	require.NoError(t, s.save(leaderOf(1)))
 	assert.Equal(t, leaderOf(1), s.slot.leader)

@@ -14,7 +14,7 @@ import (
 func (h *Host) newWatch() *health.Monitor {
 	return health.New(health.Options{
 		Nodes: func() []string {
-			if now := h.server.Load(); now == nil || now.HasLeader() {
+			if current := h.server.Load(); current == nil || current.HasLeader() {
 				return nil
 			}
 			return append(slices.Sorted(maps.Keys(h.pool.Heard())), h.Node)

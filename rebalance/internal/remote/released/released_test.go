@@ -166,7 +166,7 @@ func TestMalformedRequestsAreRefused(t *testing.T) {
 	require.ErrorContains(t, call(t.Context(), "n1", "set_manifest", "orders", question{}, nil), errIncomplete.Error())
 }
 
-func TestWhatTheLastReleaseSaysIsUnderstood(t *testing.T) {
+func TestRequestsOfTheLastReleaseCanBeDecoded(t *testing.T) {
 	wiretest.Check(t, "testdata/messages.txt", []wiretest.Message{
 		wiretest.Of("question", question{}),
 		wiretest.Of("stats", []enginecmd.Stat{}),

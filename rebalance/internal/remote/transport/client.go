@@ -75,7 +75,7 @@ type connection struct {
 	// refused is the agent's refusal of our certificate. With TLS 1.3 it arrives only after the handshake.
 	refused atomic.Pointer[RefusedError]
 
-	// waiting counts the requests without an answer. retired means that no new ones are sent. The line's lock guards both.
+	// waiting counts the requests without an answer. retired means that no new ones are sent. roundTripper.mu guards both.
 	waiting int
 	retired bool
 }

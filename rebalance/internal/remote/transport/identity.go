@@ -28,7 +28,7 @@ type IdentityError struct {
 
 func (e *IdentityError) Error() string {
 	if len(e.Is) == 0 {
-		return fmt.Sprintf("the certificate says nothing about who it is for: %s is needed among its URIs", e.Wanted)
+		return fmt.Sprintf("the certificate has no identity: it needs the URI %s", e.Wanted)
 	}
 	is := make([]string, len(e.Is))
 	for i, id := range e.Is {

@@ -99,11 +99,11 @@ func (i *issuer) open() error {
 	}
 	var signs bool
 	if i.key, signs = pair.PrivateKey.(crypto.Signer); !signs || !pair.Leaf.IsCA {
-		return fmt.Errorf("%s is no certificate authority", path)
+		return fmt.Errorf("%s is not a certificate authority", path)
 	}
 	i.authority = pair.Leaf
 	if i.now.After(i.authority.NotAfter) {
-		return fmt.Errorf("%s has expired on %s", path, i.authority.NotAfter.Format(time.DateOnly))
+		return fmt.Errorf("%s expired on %s", path, i.authority.NotAfter.Format(time.DateOnly))
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func TestCertificatesAreIssuedOnceAndRenewedForTheSameKeys(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, []string{filepath.Join(dir, "agent-n3.key"), filepath.Join(dir, "agent-n3.pem")}, written)
 
-	// The key of n1 is where it belongs: beside n1.
+	// The key of n1 has been moved to its machine.
 	require.NoError(t, os.Rename(filepath.Join(dir, "agent-n1.key"), filepath.Join(dir, "gone")))
 	pairs.Renew = true
 	_, err = Issue(dir, pairs)
@@ -89,7 +89,7 @@ func TestACertificateEndsWithItsAuthority(t *testing.T) {
 	assert.Equal(t, []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}, manager.ExtKeyUsage)
 }
 
-// Whatever stands in the way is left as it is, and named.
+// An unusable existing file is left unchanged, and the error names it.
 func TestNoKeyIsReplaced(t *testing.T) {
 	for name, c := range map[string]struct {
 		file, text, want string

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/connlimit"
 )
 
-// A connection that has been idle for the duration quiet is pinged, and closed unless the ping is answered within the duration answer. TCP alone would
+// A connection that has been idle for pingAfter is pinged, and closed unless the ping is answered within pingTimeout. TCP alone would
 // keep a dead connection for minutes.
 const (
 	pingAfter   = 2 * time.Second

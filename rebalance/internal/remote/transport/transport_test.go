@@ -111,7 +111,7 @@ func TestAManagerReachesAnAgent(t *testing.T) {
 	}
 }
 
-func TestWhoeverIsSomebodyElseIsNotSpokenTo(t *testing.T) {
+func TestAPeerWithTheWrongIdentityIsRefused(t *testing.T) {
 	peers, strangers := issued(t, []string{"m1"}, []string{"n1", "n2"}), issued(t, []string{"m1"}, []string{"n1"})
 	for name, c := range map[string]struct {
 		manager, agent func() (*tls.Config, error)

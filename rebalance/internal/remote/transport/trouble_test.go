@@ -27,12 +27,12 @@ type wire struct {
 	once     sync.Once
 
 	mu sync.Mutex
-	// conns are the manager's ends, and broken what dialling says; nil if it works.
+	// conns are the manager's ends. broken is the error of a dial, nil if it works.
 	conns  []*cable
 	broken error
 }
 
-// cable is a connection that can fall silent: what either end says vanishes.
+// cable is a connection that can fall silent: the writes of both ends are lost.
 type cable struct {
 	net.Conn
 	cut atomic.Bool
@@ -103,7 +103,7 @@ func (w *wire) serve(h http.Handler) (stop func()) {
 	}
 }
 
-// later calls f in a goroutine and returns where its answer comes.
+// later calls f in a goroutine and returns a channel for its answer.
 func later(f func() (string, error)) <-chan error {
 	done := make(chan error, 1)
 	go func() {
@@ -232,7 +232,7 @@ func TestAnAgentThatCannotBeReachedIsTriedAgain(t *testing.T) {
 	})
 }
 
-func TestWhoDoesNotWaitLongerEndsNoConnectionForOthers(t *testing.T) {
+func TestACancelledRequestDoesNotEndTheDialForOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWire() // nobody accepts yet
 		client := Client("n1", w.dial, nil)
@@ -247,7 +247,7 @@ func TestWhoDoesNotWaitLongerEndsNoConnectionForOthers(t *testing.T) {
 	})
 }
 
-func TestAnAgentThatAcceptsAndSaysNothing(t *testing.T) {
+func TestARequestToASilentAgentTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWire()
 		go func() {
@@ -263,7 +263,7 @@ func TestAnAgentThatAcceptsAndSaysNothing(t *testing.T) {
 	})
 }
 
-func TestHangingUpWaitsForRequests(t *testing.T) {
+func TestClosingAConnectionWaitsForItsRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWire()
 		goOn := make(chan struct{})
@@ -307,7 +307,7 @@ type farAway struct{ net.Conn }
 
 func (farAway) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 11299} }
 
-// An agent that is told to stop takes no new requests, but ends those that it has.
+// An agent that is shutting down takes no new requests, but finishes the running ones.
 func TestAnAgentThatStopsDoesNotHoldUpTheNextOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		old, next := newWire(), newWire()
@@ -337,7 +337,7 @@ func TestAnAgentThatStopsDoesNotHoldUpTheNextOne(t *testing.T) {
 	})
 }
 
-func TestHangingUpEndsAnAttemptThatNobodyWaitsFor(t *testing.T) {
+func TestClosingAConnectionCancelsAnAbandonedDial(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client := Client("n1", newWire().dial, nil) // nobody ever accepts
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
-// requests has the arguments and answers of the requests that are no commands.
+// requests has the arguments and answers of the requests that are not commands.
 var requests = map[string][]any{
 	HelloRequest: {Hello{}, Welcome{}}, BeatRequest: {Beat{}, Report{}}, EventsRequest: {Events{}, Event{}}, DirectoryRequest: {Directory{}},
 	StartRequest: {Start{}, Started{}}, EndRequest: {End{}, Ended{}}, RecordsRequest: {Records{}, Record{}}, CountRequest: {Count{}}, NodeRequest: {NodeChange{}},
@@ -27,7 +27,7 @@ var requests = map[string][]any{
 }
 
 // Managers and agents of neighbouring releases talk to each other.
-func TestWhatOlderReleasesSayIsUnderstood(t *testing.T) {
+func TestMessagesOfOlderReleasesCanBeDecoded(t *testing.T) {
 	messages := []wiretest.Message{wiretest.Of("request", Request{}), wiretest.Of("answer", Answer{})}
 	source, err := os.ReadFile("request.go")
 	require.NoError(t, err)
@@ -56,7 +56,7 @@ func TestWhatOlderReleasesSayIsUnderstood(t *testing.T) {
 	}
 }
 
-// errorMessage is an error with a cause, if it can have one. How it is worded is no part of the protocol.
+// errorMessage is an error with a cause, if it can have one. Its wording is not part of the protocol.
 func errorMessage(t *testing.T, codec errdata.Codec) wiretest.Message {
 	t.Helper()
 	var example error

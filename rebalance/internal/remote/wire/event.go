@@ -78,8 +78,8 @@ func (e *Event) replication() dcp.Replication {
 }
 
 // EncodeEvent turns a [dcp.Event], a [supervisor.Event] or a [StateSet] into a line, without a number. ok is false for other values.
-func EncodeEvent(news any, errs *errdata.Codecs) (line Event, ok bool) {
-	switch e := news.(type) {
+func EncodeEvent(event any, errs *errdata.Codecs) (line Event, ok bool) {
+	switch e := event.(type) {
 	case dcp.ConsumerStarted:
 		line = replicationEvent(consumerStarted, e.Link, e.At)
 		line.Incarnation = e.Incarnation

@@ -40,7 +40,7 @@ func (e *WrongCluster) Error() string {
 }
 
 func (e *WrongNode) Error() string {
-	return fmt.Sprintf("the agent is that of %s, not of %s", e.Is, e.Wanted)
+	return fmt.Sprintf("reached the agent of %s instead of the agent of %s", e.Is, e.Wanted)
 }
 
 func (e *OldTerm) Error() string {
@@ -67,7 +67,7 @@ func (e *NoCommonProtocol) Error() string {
 
 func (e *UnknownRequest) Error() string { return fmt.Sprintf("the agent is too old for %s", e.Request) }
 
-func (e *Gap) Error() string { return fmt.Sprintf("news before number %d are lost", e.First) }
+func (e *Gap) Error() string { return fmt.Sprintf("events before number %d were lost", e.First) }
 
 // Refusals returns the codecs of these errors.
 func Refusals() []errdata.Codec {

@@ -75,7 +75,7 @@ type Answer struct {
 	Unchanged bool   `json:"unchanged,omitempty"`
 	// Event is the number of the last [Event] before the answer. The manager must deliver that first.
 	Event uint64 `json:"event,omitempty"`
-	// Carried is as in [Report]. Managers limit that traffic, and need newer numbers than those from the last beat.
+	// Carried is as in [Report]. Managers limit the rate of that traffic, so they need it more often than once per beat.
 	Carried uint64 `json:"carried,omitempty"`
 	// Next is the answer to [Request].Next, if it has arrived.
 	Next *Answer `json:"-"`
@@ -126,7 +126,7 @@ const MaxValueFeature = "max_value"
 // EphemeralFeature means that an agent reports the copies of an ephemeral bucket as persisted.
 const EphemeralFeature = "ephemeral"
 
-// Features are the requests and abilities that were added after the first release with agents.
+// Features are the requests and capabilities that were added after the first release with agents.
 var Features = []string{
 	ExchangeRequest, TreeRequest, ProbeRequest, UsersRequest, LogRequest, SaveRequest, AttachmentsFeature, MaxValueFeature, EphemeralFeature,
 }
@@ -204,7 +204,7 @@ type Welcome struct {
 // that the agent's events are already on the EventStream.
 func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
 
-// Beat renews a session: it ends LeaseMS after the last beat has arrived, or at UntilMS on the agent's clock if that is earlier and not 0.
+// Beat is the heartbeat that renews a session: it ends LeaseMS after the last beat has arrived, or at UntilMS on the agent's clock if that is earlier and not 0.
 // So a delayed beat can't extend a session that has already ended for the manager.
 type Beat struct {
 	LeaseMS int64 `json:"lease_ms"`

@@ -54,7 +54,7 @@ func TestEventsCrossTheWire(t *testing.T) {
 	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 	link := dcp.Replication{Bucket: "orders", Producer: "n0", Consumer: "n1", Conn: 2}
 	crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: &dcp.UnexpectedStreamEnd{VB: 17, Reason: mcbp.EndStateChanged}}
-	for _, news := range []any{
+	for _, event := range []any{
 		dcp.ConsumerStarted{Link: link, Incarnation: 3, At: at},
 		dcp.ReplicationUp{Link: link, Incarnation: 3, At: at},
 		dcp.ReplicationCrashed{Link: link, Incarnation: 3, Reason: crash, VBs: []uint16{17}, At: at},
@@ -66,13 +66,13 @@ func TestEventsCrossTheWire(t *testing.T) {
 		StateSet{Bucket: "orders", Node: "n1", CopyState: workercmd.CopyState{VB: 1, State: mcbp.VBucketActive, Topology: [][]string{{"n1", ""}}}, At: at},
 		supervisor.Event{At: at, Kind: supervisor.ChildExited, Supervisor: "orders on n1", ID: "agent", Incarnation: 2, Reason: crash},
 	} {
-		line, ok := EncodeEvent(news, errs)
+		line, ok := EncodeEvent(event, errs)
 		require.True(t, ok)
 		text, err := json.Marshal(line)
 		require.NoError(t, err)
 		var read Event
 		require.NoError(t, json.Unmarshal(text, &read))
-		assert.Equal(t, news, read.Decode(errs))
+		assert.Equal(t, event, read.Decode(errs))
 	}
 	assert.Nil(t, (&Event{Kind: "from the future"}).Decode(errs))
 }

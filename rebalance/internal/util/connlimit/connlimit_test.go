@@ -23,7 +23,7 @@ func (c *named) Close() error {
 	return nil
 }
 
-func TestWhoMakesRoom(t *testing.T) {
+func TestIdleConnectionsAreClosedToMakeRoom(t *testing.T) {
 	var out bytes.Buffer
 	server := &http.Server{ErrorLog: slog.NewLogLogger(slog.NewTextHandler(&out, nil), slog.LevelWarn)}
 	Set(server, 3)
@@ -32,7 +32,7 @@ func TestWhoMakesRoom(t *testing.T) {
 	for _, step := range []struct {
 		state http.ConnState
 		conns string
-		// closed are those that have to go.
+		// closed are the connections that must be closed.
 		closed string
 	}{
 		{http.StateNew, "a b c", ""},

@@ -31,7 +31,7 @@ const (
 type Space struct {
 	Size uint64 `json:"size"`
 	Free uint64 `json:"free"`
-	// Device tells the file systems of a machine apart.
+	// Device identifies the file system on its machine.
 	Device uint64 `json:"device,omitempty"`
 }
 
@@ -141,7 +141,7 @@ func (m *Meter) readTextSince(name string, since time.Time) (text string) {
 	return text
 }
 
-// maxText is the length in bytes to which a note is cut.
+// maxText is the length in bytes to which the text of a file is cut.
 const maxText = 500
 
 // readText returns the text of a file up to maxText, or "" if there is no such file.

@@ -23,7 +23,10 @@ func TestMemoryIsThatOfTheMachineOrOfTheTightestCgroup(t *testing.T) {
 		"the page cache is free": {map[string]string{
 			"proc/meminfo": meminfo, unit + "memory.max": "4000\n", unit + "memory.current": "3900\n", unit + "memory.stat": "anon 900\nactive_file 1000\ninactive_file 2000\n",
 		}, Space{Size: 4000, Free: 3100}},
-		"MemoryHigh is lower":         {map[string]string{unit + "memory.max": "4000\n", unit + "memory.high": "3000\n", unit + "memory.current": "500\n"}, Space{Size: 3000, Free: 2500}},
+		"MemoryHigh is lower": {
+			map[string]string{unit + "memory.max": "4000\n", unit + "memory.high": "3000\n", unit + "memory.current": "500\n"},
+			Space{Size: 3000, Free: 2500},
+		},
 		"the slice has a limit":       {map[string]string{"proc/meminfo": meminfo, slice + "memory.max": "3000\n", slice + "memory.current": "3001\n"}, Space{Size: 3000}},
 		"another unit has a limit":    {map[string]string{"proc/meminfo": meminfo, slice + "agent.service/memory.max": "1000\n"}, Space{Size: 8192, Free: 6144}},
 		"a limit above the machine's": {map[string]string{"proc/meminfo": meminfo, unit + "memory.max": "99999\n"}, Space{Size: 8192, Free: 6144}},

@@ -1,4 +1,4 @@
-// Package loopback tells whether an address can only be reached from this machine. Such addresses need no further
+// Package loopback checks whether an address can only be reached from this machine. Such addresses need no further
 // protection.
 package loopback
 
