@@ -43,6 +43,8 @@ type managerMachine struct {
 	batches map[replicationKey]*batch
 	sent    map[callID]*batch
 	nextID  callID
+	// streamRequests is [Status].StreamRequests.
+	streamRequests uint64
 	// foreignSearch looks for connections of others that may hold a vbucket we want.
 	foreignSearch foreignSearch
 	// rebuilding is the replication whose outdated connections are being replaced.
@@ -362,7 +364,9 @@ func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, chang
 	if s.rested(now) {
 		m.startReplication(s)
 	}
-	s.backlog += len(changes)
+	if s.backlog += len(changes); changes[len(changes)-1].Kind != opClose {
+		m.streamRequests++
+	}
 	b, ok := m.batches[key]
 	if !ok {
 		b = &batch{callReplicator: callReplicator{key: key}}

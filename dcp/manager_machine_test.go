@@ -88,6 +88,15 @@ func TestOvertakenChangesAreAnswered(t *testing.T) {
 	assert.Empty(t, d.m.replicas, "nothing is wanted and nothing is known")
 }
 
+func TestAStreamRequestIsCountedBeforeItIsAnswered(t *testing.T) {
+	d := newDesk(t)
+	open := d.apply(1, "a", map[uint16]string{1: "n1"})
+	assert.EqualValues(t, 1, d.m.status().StreamRequests)
+	d.done(open)
+	d.done(d.apply(1, "a", map[uint16]string{1: ""}))
+	assert.EqualValues(t, 1, d.m.status().StreamRequests, "closing a stream is no request")
+}
+
 func TestAFailedTakeoverLeavesNoGhost(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)

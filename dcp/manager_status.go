@@ -25,6 +25,9 @@ type Status struct {
 	// alive, even if it is otherwise unreachable: idle connections carry a NOOP about every second. A node is listed as
 	// long as it has a replication and has been heard from. The times never decrease.
 	Heard map[string]time.Time
+	// StreamRequests counts the streams that the manager has begun to open or restore, whatever came of them. As long as it stays the same, every
+	// copy gets its changes from one stream.
+	StreamRequests uint64
 }
 
 // ReplicationStatus is a snapshot of one replication.
@@ -49,7 +52,7 @@ type ReplicationStatus struct {
 // status returns a snapshot.
 func (m *managerMachine) status() Status {
 	status := Status{
-		Bucket: m.bucket, Consumer: m.consumer, Epoch: m.epoch,
+		Bucket: m.bucket, Consumer: m.consumer, Epoch: m.epoch, StreamRequests: m.streamRequests,
 		Desired: map[uint16]string{}, KeptApart: map[uint16]time.Time{}, Held: map[uint16]uint64{},
 	}
 	streams := map[replicationKey][]uint16{}

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -31,6 +32,7 @@ type cluster struct {
 	manager *rebalance.Cluster
 	engines map[string]*kvnode.Node
 	dirs    map[string]string
+	faults  *fault.Script
 }
 
 // failingStore can refuse all writes. The manager still gives a restarted engine its bucket then, but can't repair it.
@@ -62,7 +64,7 @@ func inClusterOf(t *testing.T, bucket rebalance.BucketConfig, latency time.Durat
 func withoutBucket(t *testing.T, nodes int, latency time.Duration, test func(t *testing.T, c *cluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		c := &cluster{t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}}
+		c := &cluster{t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}, faults: fault.NewScript(1)}
 		c.config = rebalance.Config{Dial: c.network.Dialer("manager"), DivergedFolder: t.TempDir(), Management: rebalance.Management{Disabled: true}}
 		for i := range nodes {
 			name := fmt.Sprint("n", i)
@@ -92,7 +94,9 @@ func (c *cluster) close() {
 }
 
 func (c *cluster) start(name string) {
-	engine, err := kvnode.Start(kvnode.Options{Name: name, Listener: c.network.Listen(name + ":11210"), Dir: c.dirs[name], DiskNoSync: true, BucketsOnDemand: true})
+	engine, err := kvnode.Start(kvnode.Options{
+		Name: name, Listener: c.network.Listen(name + ":11210"), Dir: c.dirs[name], DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults,
+	})
 	require.NoError(c.t, err)
 	c.engines[name] = engine
 }

@@ -119,14 +119,30 @@ func (a *worker) readCopies(ctx context.Context, node engineconn.KV, items bool)
 			return idle.copies, status, nil
 		}
 	}
-	if next.copies, err = a.ephemeral.read(ctx, client, node.VBucketStates); err != nil {
+	if next.copies, status, err = a.readStates(ctx, node, client); err != nil {
+		return nil, status, err
+	}
+	next.links = status.Links
+	return a.idle.record(time.Now(), next), status, nil
+}
+
+// readStates makes a full reading, and corrects it as ephemeral.go and snapshots.go say.
+func (a *worker) readStates(ctx context.Context, node engineconn.KV, client *kv.Client) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+	if status, err = a.replications.Status(ctx); err != nil {
+		return nil, status, err
+	}
+	reading := a.snapshots.begin(client, status)
+	if copies, err = node.VBucketStates(ctx); err != nil {
+		return nil, status, err
+	}
+	if err := a.ephemeral.correct(ctx, client, copies); err != nil {
 		return nil, status, err
 	}
 	if status, err = a.replications.Status(ctx); err != nil {
 		return nil, status, err
 	}
-	next.links = status.Links
-	return a.idle.record(time.Now(), next), status, nil
+	a.snapshots.finish(reading, copies, status)
+	return copies, status, nil
 }
 
 // confirms reports whether the engine's copies still have the states and seqnos of a reading. If the engine can't list them, the full reading

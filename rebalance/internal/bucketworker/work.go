@@ -31,6 +31,7 @@ type worker struct {
 	positions    positions
 	idle         idleDetector
 	ephemeral    ephemeralCopies
+	snapshots    snapshotTracker
 	seqnos       seqnoLister
 	answers      lastAnswer
 	first        firstReading
@@ -51,7 +52,8 @@ func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answ
 	}
 	defer a.idle.command()()
 	if !keepsData(command) {
-		defer a.ephemeral.reset()()
+		ended := a.snapshots.reset()
+		defer func() { ended(err) }()
 	}
 	if r, ok := command.(workercmd.DownloadFiles); ok {
 		return a.downloadFiles(ctx, fence, r)

@@ -11,7 +11,8 @@ import (
 
 // A stream that is up proves nothing: its link may hang, or be too slow. And once an active is lost, nothing shows how much its replicas have
 // missed. So a replica only stays in sync with proof that it kept up until the active's last sign of life. The proof is a snapshot of the
-// active's seqnos, taken by this manager or by the replica's agent, that the replica has reached.
+// active's seqnos, taken by this manager or by the replica's agent, that the replica has reached. A replica has reached a seqno if it is complete
+// there, in memory: bucketworker/snapshots.go says how that is known while it receives a DCP snapshot.
 
 const (
 	// WatchInterval is how often [Tracker.Watch] must get a poll.
