@@ -42,11 +42,6 @@ type hosts struct {
 	sdkOptions string
 }
 
-func freePort(t testing.TB) string {
-	_, port, _ := strings.Cut(freeAddress(t), ":")
-	return port
-}
-
 func hostAddress(i int) string { return fmt.Sprint("127.0.0.", i+1) }
 
 func startHosts(t *testing.T) *hosts {
@@ -79,10 +74,15 @@ func initHosts(s *site, nodes, managers int, edits ...string) *hosts {
 			return dir + "/" + file
 		}
 		h.local = append(h.local, freeAddress(t))
-		file := localise("agent.yaml", "/var/lib/shearpin-agent/", "", "/var/lib/shearpin-engine", "engine\n  local: "+h.local[i])
+		system, systemLink := h.slowLink(hostAddress(i) + ":" + h.system) // clients use another port, and an agent reaches its own engine directly
+		listen, agentLink := h.slowLink(hostAddress(i) + ":" + h.agent)
+		file := localise("agent.yaml", "/var/lib/shearpin-agent/", "", "/var/lib/shearpin-engine", "engine\n  local: "+h.local[i],
+			"0.0.0.0:11206", system, "0.0.0.0:11220", listen)
 		h.run("agent", "--check", "--config", file)
 		engine := h.process(&process{name: name, command: []string{h.path("shearpin"), "engine", "--config", file}, ready: dir + "/engine/passwords.json"})
-		h.engines, h.agents = append(h.engines, engine), append(h.agents, h.shearpin("agent-"+name, "agent", "--config", file))
+		agent := h.shearpin("agent-"+name, "agent", "--config", file)
+		engine.env, engine.slowLink, agent.slowLink = h.slowDisk(), systemLink, agentLink
+		h.engines, h.agents = append(h.engines, engine), append(h.agents, agent)
 		if i >= managers {
 			continue
 		}

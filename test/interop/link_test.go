@@ -19,6 +19,8 @@ type link struct {
 	t        testing.TB
 	addr, to string
 	all      sync.WaitGroup
+	// in leads to the node, and out away from it.
+	in, out wire
 
 	mu       sync.Mutex
 	listener net.Listener
@@ -144,12 +146,17 @@ func (l *link) carry(near net.Conn) {
 		return
 	}
 	defer l.drop(far)
-	if _, err := far.Write(first[:n]); err != nil {
+	var toFar, toNear io.WriteCloser = far, near
+	if !client && l.in.slowness != nil {
+		<-time.After(l.in.slowness().delay) // TCP's handshake
+		toFar, toNear = l.in.before(far), l.out.before(near)
+	}
+	if _, err := toFar.Write(first[:n]); err != nil {
 		return
 	}
 	var back sync.WaitGroup
-	back.Go(func() { l.copy(near, far, client) })
-	l.copy(far, near, client)
+	back.Go(func() { l.copy(toNear, far, client) })
+	l.copy(toFar, near, client)
 	back.Wait()
 }
 
@@ -162,7 +169,7 @@ func (l *link) wait() {
 }
 
 // copy passes on what one end sends, and closes both when it ends.
-func (l *link) copy(to, from net.Conn, client bool) {
+func (l *link) copy(to io.WriteCloser, from net.Conn, client bool) {
 	defer func() { _, _ = to.Close(), from.Close() }()
 	chunk := make([]byte, 64<<10)
 	for {

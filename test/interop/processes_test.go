@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -43,6 +44,7 @@ type site struct {
 	nodes   []*process
 	manager *process
 	works   int // how often durable writers were started
+	slow    atomic.Pointer[slowness]
 }
 
 // process is a program that can be killed and restarted. It runs under a shell that kills it when lifeline is closed,
@@ -59,6 +61,8 @@ type process struct {
 	log      *os.File
 	cmd      *exec.Cmd
 	lifeline io.WriteCloser
+	// slowLink is in front of its port, if links are slow. It refuses connections while the process is down.
+	slowLink *link
 }
 
 // untilEOF runs a program until standard input ends. The program gets only the signals whose names are written there.
@@ -153,17 +157,26 @@ func freeAddress(t testing.TB) string {
 	return addr
 }
 
+func freePort(t testing.TB) string {
+	_, port, _ := strings.Cut(freeAddress(t), ":")
+	return port
+}
+
 // node returns a node as a process: ours, or a real engine.
 func (s *site) node(name, addr string) *process {
 	s.t.Helper()
+	env := s.slowDisk()
+	addr, slowLink := s.slowLink(addr)
 	if *engine == "" {
-		return s.embedded(name, addr)
+		p := s.embedded(name, addr)
+		p.slowLink = slowLink
+		return p
 	}
 	prepared, err := daemon.Prepare(s.t.Context(), daemon.Options{
 		Shearpin: s.path("shearpin"), Program: *engine, Dir: s.path(name), Addr: addr, Password: password,
 	})
 	require.NoError(s.t, err)
-	return s.process(&process{name: name, command: prepared.Command, ready: prepared.Ready})
+	return s.process(&process{name: name, command: prepared.Command, ready: prepared.Ready, env: env, slowLink: slowLink})
 }
 
 // embedded returns a node of ours.
@@ -211,6 +224,9 @@ func (p *process) start() {
 		}
 		return err
 	})
+	if p.slowLink != nil {
+		p.slowLink.accept()
+	}
 }
 
 // signal sends a signal by its name.
@@ -221,6 +237,9 @@ func (p *process) signal(name string) {
 
 // kill sends SIGKILL, and fails the test if the process had already ended by itself.
 func (p *process) kill() {
+	if p.slowLink != nil {
+		p.slowLink.refuse()
+	}
 	if p.cmd != nil {
 		_ = p.lifeline.Close()
 		_ = p.cmd.Wait()

@@ -63,7 +63,7 @@ func newManagedWorld(t *testing.T, manage func(*rebalance.Config), change ...fun
 	config := rebalance.Config{Credentials: kv.Credentials{User: user, Password: password}, Log: log, JanitorInterval: time.Hour}
 	for i := range 4 {
 		name := fmt.Sprintf("n%d", i)
-		opts := kvnode.Options{Name: name, User: user, Password: password, Log: log}
+		opts := kvnode.Options{Name: name, User: user, Password: password, Log: log, DiskRate: *diskRate}
 		for _, f := range change {
 			f(&opts)
 		}
