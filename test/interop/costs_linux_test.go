@@ -32,8 +32,8 @@ var (
 	costsBefore    = flag.String("costs.before", "", "another shearpin, with which BenchmarkCosts takes turns")
 	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
 	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
-	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the row data")
-	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching, size, faults and kill; the other rows need 4")
+	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the rows data and slow")
+	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching, size, faults, kill and restart; the other rows need 4")
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
 
@@ -56,6 +56,15 @@ func BenchmarkCosts(b *testing.B) {
 		{"sdk", (*turn).movesUnderLoad},
 		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
 		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},
+		{"restart", (*turn).restart},
+		{"slow-disk-2ms", func(t *turn) map[string]float64 { return t.share(slowness{diskRate: 3e6, delay: 2 * time.Millisecond}) }},
+		{"slow-disk-20ms", func(t *turn) map[string]float64 {
+			return t.share(slowness{diskRate: 3e6, delay: 20 * time.Millisecond})
+		}},
+		{"slow-link-2ms", func(t *turn) map[string]float64 { return t.share(slowness{linkRate: 2e6, delay: 2 * time.Millisecond}) }},
+		{"slow-link-20ms", func(t *turn) map[string]float64 {
+			return t.share(slowness{linkRate: 2e6, delay: 20 * time.Millisecond})
+		}},
 	} {
 		b.Run(row.name, func(b *testing.B) {
 			require.False(b, *costsProfile && *costsKeep == "", "-costs.profile needs -costs.keep")
@@ -348,18 +357,23 @@ func (t *turn) failover(buckets int) map[string]float64 {
 		serving.Wait()
 	})
 	phase("rebuilt", func() {
-		ticks := time.NewTicker(200 * time.Millisecond)
-		defer ticks.Stop()
 		for _, name := range names {
-			for ; ; <-ticks.C {
-				m, err := t.api.Map(ctx, name)
-				require.NoError(t.t, err)
-				if !slices.ContainsFunc(m, func(c vbmap.Chain) bool { return slices.Contains(c, "") || c.Contains(probe.victim.name) }) {
-					break
-				}
-				require.Less(t.t, time.Since(began), time.Duration(buckets)*killPatience, "%s is not rebuilt", name)
-			}
+			t.awaitRebuild(name, probe.victim.name, began.Add(time.Duration(buckets)*killPatience))
 		}
 	})
 	return costs
+}
+
+// awaitRebuild waits until all chains of a bucket are complete without a lost node.
+func (t *turn) awaitRebuild(bucket, lost string, deadline time.Time) {
+	ticks := time.NewTicker(200 * time.Millisecond)
+	defer ticks.Stop()
+	for ; ; <-ticks.C {
+		m, err := t.api.Map(t.t.Context(), bucket)
+		require.NoError(t.t, err)
+		if !slices.ContainsFunc(m, func(c vbmap.Chain) bool { return slices.Contains(c, "") || c.Contains(lost) }) {
+			return
+		}
+		require.True(t.t, time.Now().Before(deadline), "%s is not rebuilt", bucket)
+	}
 }

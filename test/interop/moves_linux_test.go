@@ -173,7 +173,7 @@ func (s *movingSite) rebalance(keep string) *rebalance.Report {
 	return s.lastReport()
 }
 
-func (s *movingSite) lastReport() *rebalance.Report {
+func (s *site) lastReport() *rebalance.Report {
 	api := control.NewSocketClient(s.path("c.sock"))
 	defer api.Close()
 	reports, err := api.Reports(s.t.Context())
