@@ -22,9 +22,8 @@ const Observer = "observer"
 
 // Network connects dialers with listeners, by address. A dialer has a name, so that a fault can affect only its connections.
 type Network struct {
-	latency time.Duration // from 0 to this, random for each write
-
 	mu        sync.Mutex
+	latency   time.Duration // from 0 to this, random for each write
 	dice      *rand.Rand
 	listeners map[string]*listener
 	conns     map[*conn]struct{}
@@ -99,6 +98,13 @@ func (n *Network) late() time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return time.Now().Add(time.Duration(n.dice.Int64N(int64(n.latency) + 1)))
+}
+
+// SetLatency changes the latency of [New], also for open connections.
+func (n *Network) SetLatency(latency time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.latency = latency
 }
 
 // Reset breaks all connections from who to an address.

@@ -99,6 +99,8 @@ type machine struct {
 	agent     *rebalance.Agent
 	frozen    bool
 	readOnly  bool
+	// diskRate is the speed of an embedded engine's disk in bytes per second, or 0 for no limit.
+	diskRate int64
 	// starts counts the starts of the engine.
 	starts int
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
@@ -122,7 +124,7 @@ func (m *machine) agentAddr() string { return m.name + ":11299" }
 // newWorld returns a healthy cluster. Its log is shown if the test fails.
 func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w := &world{
-		shape: s, t: t, dice: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, time.Millisecond), machines: map[string]*machine{},
+		shape: s, t: t, dice: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, usualLatency), machines: map[string]*machine{},
 		store: store.NewMemory(), wiring: newWiring(), around: newSurroundings(), ledger: newLedger(), counts: counts,
 	}
 	var log bytes.Buffer

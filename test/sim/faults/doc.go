@@ -24,7 +24,7 @@
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //
-//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles] [-failing-reads]
+//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles] [-failing-reads] [-slowness]
 //
 // A failure prints its steps, which can be pasted into that file.
 package faults

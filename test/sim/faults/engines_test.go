@@ -87,7 +87,7 @@ func (w *world) newEngine(m *machine) engine {
 	}
 	node, err := kvnode.Start(kvnode.Options{
 		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
-		AbortsWrongWrites: true, Faults: m.faults, Dial: w.net.Dialer("engine-" + m.name),
+		AbortsWrongWrites: true, Faults: m.faults, DiskRate: m.diskRate, Dial: w.net.Dialer("engine-" + m.name),
 	})
 	require.NoError(w.t, err)
 	return node

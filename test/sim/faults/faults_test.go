@@ -27,6 +27,7 @@ var (
 	surrounded = flag.Bool("surroundings", false, "add slow and dead resolvers, wrong clocks and read-only disks to the random faults")
 	meddles    = flag.Bool("meddles", false, "let the operator give commands while the cluster heals itself")
 	misreads   = flag.Bool("failing-reads", false, "let single reads of managers and agents fail between the random faults")
+	slowness   = flag.Bool("slowness", false, "let disks and links become slow between the random faults")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
@@ -54,6 +55,8 @@ func (c *counts) String() string {
 //	slow-sending, fast-sending HOST [NODE...]   what it sends over them
 //	cut, join NODE...                       their machines from the manager and all other nodes, but not from clients
 //	mend-network                            end all of these faults
+//	latency DURATION                        the longest that anything takes one way, except between clients and engines
+//	disk-rate BYTES NODE                    per second, also for the warm-up; 0 for no limit. A real engine ignores it
 //	start-rebalance, paused-rebalance [NODE...]   without waiting for it; the nodes are to leave
 //	start-removal, paused-removal NODE      the same with --remove
 //	paused-graceful NODE                    start a graceful failover
@@ -121,6 +124,14 @@ func (w *world) step(line string) (outcome string) {
 		w.join(words[1:])
 	case "mend-network":
 		w.mendNetwork()
+	case "latency":
+		d, err := time.ParseDuration(words[1])
+		require.NoError(w.t, err)
+		w.net.SetLatency(d)
+	case "disk-rate":
+		rate, err := strconv.ParseInt(words[1], 10, 64)
+		require.NoError(w.t, err)
+		m.setDiskRate(rate)
 	case "start-rebalance", "paused-rebalance", "start-removal", "paused-removal", "paused-graceful":
 		how, kind, _ := strings.Cut(words[0], "-")
 		w.launch(kind, words[1:], how == "paused")
@@ -270,6 +281,9 @@ func TestRandomFaults(t *testing.T) {
 			s, story, single := invent(dice)
 			if s.sessions = true; *misreads {
 				story, single = withFailingReads(dice, s, story), false
+			}
+			if *slowness {
+				story = withSlowness(dice, s, story)
 			}
 			if s.young = seed%3 == 0; s.young && slices.Contains(story[:slices.Index(story, "wait 8s")+1], "stop-manager") {
 				single = false // no agent has polled the active yet, so the failover may be refused. The manual says so

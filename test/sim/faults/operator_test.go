@@ -311,6 +311,7 @@ func (w *world) maintain(on bool) {
 func (w *world) recover() {
 	w.mendNetwork()
 	w.mendSurroundings()
+	w.mendSlowness()
 	for _, name := range w.names {
 		m := w.machines[name]
 		w.startEngine(m)
