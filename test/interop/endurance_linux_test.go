@@ -64,7 +64,7 @@ func TestResourcesLevelOff(t *testing.T) {
 		thirds := figures{"middle": usage[name][round/3 : 2*round/3], "last": usage[name][2*round/3:]}
 		middle, last, margin := thirds.median("middle"), thirds.median("last"), margins[filepath.Base(name)]
 		t.Logf("%s: %.4g in the middle third, %.4g in the last", name, middle, last)
-		if !strings.HasPrefix(name, "engine-logs/") { // they grow for days, until they reach their limit
+		if !strings.HasPrefix(name, "engine-logs/") { // they grow until each engine has 200 MiB
 			assert.LessOrEqual(t, last, middle*(1+margin.share)+margin.fixed, "%s doesn't level off", name)
 		}
 	}
