@@ -78,7 +78,7 @@ func (c *crashing) usage() map[string]float64 {
 	for i, engine := range c.engines {
 		c.addMetrics(usage, "agents", hostAddress(i)+":"+c.monitoring)
 		dir := "cluster/" + engine.name
-		c.addFiles(usage, "own", dir, "engine") // the store, the agent's state and the configuration
+		c.addFiles(usage, "own", dir, "engine", "diverged") // saved diverged changes stay until an operator deletes them
 		c.addFiles(usage, "engines", dir+"/engine", "log")
 		c.addFiles(usage, "engine-logs", dir+"/engine/log")
 	}
