@@ -72,7 +72,7 @@ type fakeNode struct {
 	// behind says that its replicas are inside a snapshot.
 	behind   bool
 	revision int64
-	// list is what the node tells clients that have chosen no bucket, listRevision how new that is.
+	// list is the configuration for clients that have selected no bucket, and listRevision its revision.
 	list         string
 	listRevision int64
 }

@@ -78,7 +78,7 @@ func (i interruption) run(t *testing.T) {
 			w.world.setGate(nil)
 			left := w.states()
 			assert.Equal(t, i.left, left)
-			// Until what is left has been looked at, the janitor that runs at the start changes nothing.
+			// The janitor runs when the manager starts. It must change nothing before the test has checked the states.
 			w.world.setGate(func(context.Context, fakeOp) error { return errInjected })
 			w.open(4)
 			synctest.Wait()

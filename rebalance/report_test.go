@@ -249,7 +249,7 @@ func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 	})
 }
 
-// The leader is lost at every step of a rebalance. Whoever takes over its store finds the rebalance interrupted, says so in
+// The leader is lost at every step of a rebalance. The next manager finds the rebalance interrupted, says so in
 // a report, and can rebalance.
 func TestHistory_25_TheNextManagerReportsAnInterruptedRebalance(t *testing.T) {
 	unfinished := 0

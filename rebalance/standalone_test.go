@@ -149,7 +149,7 @@ func TestAStandaloneNodeBringsItsDocumentsIntoACluster(t *testing.T) {
 	require.NoError(t, err)
 	assert.NoError(t, status.Problem())
 
-	// Whoever creates it afterwards only chooses its settings, and only once.
+	// Creating the bucket afterwards only sets its options, and works only once.
 	stock := stock
 	stock.Replicas = 2
 	require.NoError(t, w.Cluster.CreateBucket(w.Ctx, stock))
