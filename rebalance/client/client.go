@@ -39,8 +39,8 @@ type manager struct {
 	http  *http.Client
 }
 
-// patience is the timeout for connecting, and for silence on a stream.
-const patience = 10 * Heartbeat
+// silenceTimeout is the timeout for connecting, and for silence on a stream.
+const silenceTimeout = 10 * Heartbeat
 
 // maxAnswer bounds an answer, or one line of a stream, in bytes.
 const maxAnswer = 256 << 20
@@ -52,8 +52,7 @@ type UnreachableError struct {
 }
 
 func (e *UnreachableError) Error() string {
-	var certificate *tls.CertificateVerificationError
-	if errors.As(e.Err, &certificate) {
+	if certificate, ok := errors.AsType[*tls.CertificateVerificationError](e.Err); ok {
 		return fmt.Sprintf("the certificate at %s is not trusted: %v", e.Where, certificate.Err)
 	}
 	if errors.Is(e.Err, fs.ErrPermission) { // the manager may well be running, so don't advise starting another
@@ -74,7 +73,7 @@ func (e *UnreachableError) Unwrap() error { return e.Err }
 
 // NewSocketClient connects to a manager on a unix socket.
 func NewSocketClient(path string) *Client {
-	dialer := &net.Dialer{Timeout: patience}
+	dialer := &net.Dialer{Timeout: silenceTimeout}
 	return newClient("http://localhost", path, "", func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return dialer.DialContext(ctx, "unix", path)
 	})
@@ -93,7 +92,7 @@ func NewTLSClient(addr, token string, config *tls.Config) *Client {
 }
 
 func dialTCP(ctx context.Context, network, addr string) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, silenceTimeout)
 	defer cancel()
 	return resolve.System.Dial(ctx, network, addr)
 }
@@ -111,7 +110,7 @@ func NewLeaderClient(clients ...*Client) *Client {
 func newClient(base, where, token string, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *Client {
 	return &Client{last: new(atomic.Int64), managers: []manager{{base: base, where: where, token: &token, http: &http.Client{
 		// No proxy: requests and token are for the manager alone.
-		Transport:     &http.Transport{DialContext: dial, DisableCompression: true, MaxIdleConns: 1, TLSHandshakeTimeout: patience},
+		Transport:     &http.Transport{DialContext: dial, DisableCompression: true, MaxIdleConns: 1, TLSHandshakeTimeout: silenceTimeout},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}}}
 }
@@ -133,7 +132,7 @@ func (c *Client) Close() {
 
 // Do sends any request, such as one that only a newer manager supports. It decodes the response into out, unless out is nil.
 func (c *Client) Do(ctx context.Context, method, path string, in, out any) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, Longest+patience, errSilent)
+	ctx, cancel := context.WithTimeoutCause(ctx, Longest+silenceTimeout, errSilent)
 	defer cancel()
 	answer, err := c.send(ctx, method, path, in)
 	if err != nil {
@@ -142,7 +141,7 @@ func (c *Client) Do(ctx context.Context, method, path string, in, out any) error
 	defer answer.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(answer.Body, maxAnswer))
 	if err != nil {
-		return c.lost(ctx, err)
+		return c.noAnswer(ctx, err)
 	}
 	if out == nil {
 		return nil
@@ -160,7 +159,7 @@ func (e *IncompleteError) Error() string { return e.Why }
 
 // Copy writes the response to any GET request to w, unchanged. It returns an *[IncompleteError] if the response is marked as incomplete.
 func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, Longest+patience, errSilent)
+	ctx, cancel := context.WithTimeoutCause(ctx, Longest+silenceTimeout, errSilent)
 	defer cancel()
 	answer, err := c.send(ctx, http.MethodGet, path, nil)
 	if err != nil {
@@ -168,7 +167,7 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	}
 	defer answer.Body.Close()
 	if _, err := io.Copy(w, answer.Body); err != nil {
-		return c.lost(ctx, err)
+		return c.noAnswer(ctx, err)
 	}
 	if why, err := strconv.Unquote(answer.Header.Get(IncompleteHeader)); err == nil {
 		return &IncompleteError{why}
@@ -176,8 +175,8 @@ func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
 	return nil
 }
 
-// aliveTime is how long one of several managers may take to show that it is alive.
-const aliveTime = 2 * time.Second
+// livenessTimeout bounds the liveness check of one of several managers.
+const livenessTimeout = 2 * time.Second
 
 // send returns a successful answer. The caller closes its body. With several managers, it skips those that fail a liveness check, and standbys refuse
 // without acting, so no request is carried out twice.
@@ -199,7 +198,7 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 		last := c.last.Load()
 		m := c.manager()
 		resolve.System.Await(ctx, m.where)
-		alive, cancel := context.WithTimeoutCause(ctx, aliveTime, errSilent)
+		alive, cancel := context.WithTimeoutCause(ctx, livenessTimeout, errSilent)
 		answer, err := c.ask(alive, m, http.MethodGet, "/healthz", nil)
 		if err == nil {
 			_ = answer.Body.Close() // this was only a liveness check
@@ -207,8 +206,7 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 		cancel()
 		if err == nil {
 			answer, err = c.ask(ctx, m, method, path, in)
-			var refused *Problem
-			if !errors.As(err, &refused) || refused.Code != CodeNotLeader {
+			if refused, ok := errors.AsType[*Problem](err); !ok || refused.Code != CodeNotLeader {
 				return answer, err
 			}
 			err = fmt.Errorf("%s: %w", m.where, err)
@@ -247,7 +245,7 @@ func (c *Client) ask(ctx context.Context, m manager, method, path string, in any
 	}
 	answer, err := m.http.Do(request)
 	if err != nil {
-		return nil, c.lost(ctx, err)
+		return nil, c.noAnswer(ctx, err)
 	}
 	if answer.StatusCode >= http.StatusMultipleChoices {
 		defer answer.Body.Close()
@@ -256,9 +254,9 @@ func (c *Client) ask(ctx context.Context, m manager, method, path string, in any
 	return answer, nil
 }
 
-// lost is the error for a request without a complete answer.
-func (c *Client) lost(ctx context.Context, err error) error {
-	if cause := context.Cause(ctx); cause == errSilent { //nolint:errorlint // it is this very one
+// noAnswer is the error for a request without a complete answer.
+func (c *Client) noAnswer(ctx context.Context, err error) error {
+	if cause := context.Cause(ctx); cause == errSilent { //nolint:errorlint // a cause is never wrapped
 		err = errSilent
 	} else if cause != nil {
 		return cause
@@ -293,7 +291,7 @@ func stream[T any](ctx context.Context, c *Client, path string) iter.Seq2[T, err
 	return func(yield func(T, error) bool) {
 		ctx, cancel := context.WithCancelCause(ctx)
 		defer cancel(nil)
-		silence := time.AfterFunc(patience, func() { cancel(errSilent) })
+		silence := time.AfterFunc(silenceTimeout, func() { cancel(errSilent) })
 		defer silence.Stop()
 
 		var none T
@@ -303,34 +301,34 @@ func stream[T any](ctx context.Context, c *Client, path string) iter.Seq2[T, err
 			return
 		}
 		defer answer.Body.Close()
-		for lines := json.NewDecoder(heard{answer.Body, func() { silence.Reset(patience) }}); ; {
+		for lines := json.NewDecoder(activityReader{answer.Body, func() { silence.Reset(silenceTimeout) }}); ; {
 			var line T
 			switch err := lines.Decode(&line); {
 			case errors.Is(err, io.EOF):
 				return
 			case err != nil:
-				yield(none, c.lost(ctx, err))
+				yield(none, c.noAnswer(ctx, err))
 				return
 			}
 			silence.Stop() // time spent in the caller doesn't count as silence
 			if !yield(line, nil) {
 				return
 			}
-			silence.Reset(patience)
+			silence.Reset(silenceTimeout)
 		}
 	}
 }
 
-// heard calls tell for every sign of life, including the empty lines of a stream.
-type heard struct {
+// activityReader calls onData for every sign of life, including the empty lines of a stream.
+type activityReader struct {
 	io.Reader
-	tell func()
+	onData func()
 }
 
-func (h heard) Read(p []byte) (int, error) {
+func (h activityReader) Read(p []byte) (int, error) {
 	n, err := h.Reader.Read(p)
 	if n > 0 {
-		h.tell()
+		h.onData()
 	}
 	return n, err
 }

@@ -50,7 +50,7 @@ func answering(t *testing.T, handler http.HandlerFunc) *client.Client {
 	return api
 }
 
-func TestAClientShowsItsTokenAndHidesIt(t *testing.T) {
+func TestAClientSendsItsTokenButNeverPrintsIt(t *testing.T) {
 	api := answering(t, func(w http.ResponseWriter, r *http.Request) {
 		assert.Equal(t, "Bearer "+token, r.Header.Get("Authorization"))
 		answer(w, http.StatusOK, "fine")
@@ -66,7 +66,7 @@ func TestAClientShowsItsTokenAndHidesIt(t *testing.T) {
 // nowhere refuses connections. A port that was just closed may already belong to another test.
 const nowhere = "127.0.0.1:1"
 
-func TestNobodyAnswers(t *testing.T) {
+func TestAnAbsentManagerIsUnreachable(t *testing.T) {
 	api := client.NewTCPClient(nowhere, token)
 	err := api.Do(t.Context(), http.MethodGet, "/", nil, nil)
 	var unreachable *client.UnreachableError
@@ -78,7 +78,7 @@ func TestNobodyAnswers(t *testing.T) {
 	require.ErrorIs(t, api.Do(ctx, http.MethodGet, "/", nil, nil), errEnough, "whoever gave up says why")
 }
 
-// Somebody who takes "no manager" for the truth starts a second one.
+// An operator who reads "no manager" would start a second one.
 func TestASocketOfSomebodyElseIsNotAMissingManager(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.sock")
 	err := &client.UnreachableError{Where: path, Err: &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", syscall.EACCES)}}
@@ -89,7 +89,7 @@ func TestASocketOfSomebodyElseIsNotAMissingManager(t *testing.T) {
 
 var errEnough = errors.New("enough")
 
-func TestAnswersThatAreNotOurs(t *testing.T) {
+func TestAnswersOfOtherServersAreErrors(t *testing.T) {
 	for body, want := range map[string]string{
 		"<html>proxy</html>": "status 404 Not Found: <html>proxy</html>",
 		"{}":                 "status 404 Not Found: {}",
@@ -122,7 +122,7 @@ func TestAProxyWithoutAManagerIsLikeNoAnswer(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatLacksSomethingSaysSo(t *testing.T) {
+func TestAnIncompleteAnswerIsAnError(t *testing.T) {
 	const why = "node n1:\nno answer – yet"
 	api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set(client.IncompleteHeader, strconv.QuoteToASCII(why))
@@ -134,7 +134,7 @@ func TestAnAnswerThatLacksSomethingSaysSo(t *testing.T) {
 }
 
 // The stream of a killed manager ends anywhere, possibly between two lines.
-func TestAStreamThatIsCutIsNoReport(t *testing.T) {
+func TestATruncatedStreamIsAnError(t *testing.T) {
 	for _, rest := range []string{"", `{"progr`} {
 		api := answering(t, func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write([]byte(`{"progress":{"moves_planned":3}}` + "\n" + rest))
@@ -153,7 +153,7 @@ func TestAStreamThatIsCutIsNoReport(t *testing.T) {
 }
 
 // A hanging manager is noticed: with a stream open, in the middle of an answer, or before it.
-func TestAManagerThatIsSilentIsGivenUp(t *testing.T) {
+func TestASilentManagerTimesOut(t *testing.T) {
 	follow := func(ctx context.Context, api *client.Client) (last error) {
 		for _, err := range api.Follow(ctx, "abc") {
 			last = err
@@ -196,8 +196,8 @@ func TestAManagerThatIsSilentIsGivenUp(t *testing.T) {
 	}
 }
 
-// Who reads may take their time over a line, as a pager does.
-func TestASlowReaderIsNoSilentManager(t *testing.T) {
+// The caller may take long over a line, as a pager does.
+func TestASlowReaderDoesNotTimeOutTheStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ours, theirs := net.Pipe()
 		defer theirs.Close()
@@ -251,7 +251,7 @@ func TestTheManagerThatLeadsIsFound(t *testing.T) {
 	var unreachable *client.UnreachableError
 	require.ErrorAs(t, err, &unreachable)
 
-	// Whether this was carried out is not known, so nobody else may be asked.
+	// Whether this was carried out is not known, so the request must not go to another manager.
 	cut := answering(t, alive(2, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
 	require.ErrorAs(t, client.NewLeaderClient(cut, leads).Do(t.Context(), http.MethodPost, "/", nil, nil), &unreachable)
 	assert.Equal(t, [3]int32{2, 2, 1}, times())

@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 const (
-	// absence is how long the client keeps following a rebalance while no manager answers.
-	absence = 5 * time.Minute
-	// askAgain is the interval between attempts to reach a manager.
-	askAgain = 100 * time.Millisecond
+	// maxOutage is how long the client keeps following a rebalance while no manager answers.
+	maxOutage = 5 * time.Minute
+	// retryInterval is the interval between attempts to reach a manager.
+	retryInterval = 100 * time.Millisecond
 )
 
 // Follow yields the updates of a rebalance until it has ended; the last one has its report or a problem. If Follow yields an error, the sequence ends
@@ -27,7 +28,7 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 				return
 			}
 		}
-		yield(Update{}, c.lost(ctx, io.ErrUnexpectedEOF))
+		yield(Update{}, c.noAnswer(ctx, io.ErrUnexpectedEOF))
 	}
 }
 
@@ -35,7 +36,7 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 // waits for the next manager to resume the rebalance. Use it instead of Follow if [Started].Resumes is set.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
-		answered, told := time.Now(), false
+		answered, notified := time.Now(), false
 		for {
 			interrupted, lost := false, error(nil)
 			for update, err := range c.Follow(ctx, id) {
@@ -46,7 +47,7 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 				case update.Problem != nil:
 					lost = update.Problem
 				case !interrupted:
-					answered, told = time.Now(), false
+					answered, notified = time.Now(), false
 					if !yield(update, nil) || update.Report != nil {
 						return
 					}
@@ -55,7 +56,7 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 			var refused *Problem
 			if interrupted || errors.As(lost, &refused) && refused.Code == CodeNoRebalance {
 				var report *cluster.Report
-				if report, lost = c.unlessPending(ctx, id); report != nil {
+				if report, lost = c.reportUnlessPending(ctx, id); report != nil {
 					yield(Update{Report: report}, nil)
 					return
 				}
@@ -63,29 +64,26 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 					answered = time.Now()
 				}
 			}
-			if errors.As(lost, &refused) && !passes(refused) || ctx.Err() != nil || time.Since(answered) > absence {
+			if errors.As(lost, &refused) && !isTemporary(refused) || ctx.Err() != nil || time.Since(answered) > maxOutage {
 				yield(Update{}, lost)
 				return
 			}
-			if lost != nil && !told {
-				told = true
+			if lost != nil && !notified {
+				notified = true
 				waiting(lost)
 			}
-			select {
-			case <-time.After(askAgain):
-			case <-ctx.Done():
-			}
+			timing.Sleep(ctx, retryInterval)
 		}
 	}
 }
 
-// passes reports whether a refusal is temporary.
-func passes(p *Problem) bool {
+// isTemporary reports whether a refusal is temporary.
+func isTemporary(p *Problem) bool {
 	return p.Code == CodeClosing || p.Code == CodeFailed || p.Code == CodeNotLeader
 }
 
-// unlessPending returns the report of an interrupted rebalance, nil if it will be resumed.
-func (c *Client) unlessPending(ctx context.Context, id string) (*cluster.Report, error) {
+// reportUnlessPending returns the report of an interrupted rebalance, or nil if the rebalance will be resumed.
+func (c *Client) reportUnlessPending(ctx context.Context, id string) (*cluster.Report, error) {
 	if pending, err := c.PendingRetry(ctx); err != nil || pending.RebalanceID == id {
 		return nil, err
 	}

@@ -3,7 +3,6 @@
 package client
 
 import (
-	"fmt"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -33,5 +32,5 @@ func ownerOf(path string) string {
 	if known, err := user.LookupId(uid); err == nil {
 		return known.Username
 	}
-	return fmt.Sprintf("uid %s", uid)
+	return "uid " + uid
 }

@@ -3,6 +3,7 @@ package store
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -76,7 +77,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 		return err
 	}
 	if found, err := s.List(ctx, ""); err != nil || len(found) > 0 {
-		return errors.Join(err, notEmpty(found))
+		return cmp.Or(err, ErrNotEmpty)
 	}
 	// The schema is written last. So an interrupted restore leaves a store that is not empty but has no schema: it can
 	// neither be used nor restored into.
@@ -103,11 +104,11 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 			}
 		}
 	}
-	epoch, err := counter(ctx, from, epochKey)
+	epoch, err := readCounter(ctx, from, epochKey)
 	if err != nil {
 		return err
 	}
-	format, err := counter(ctx, from, schemaKey)
+	format, err := readCounter(ctx, from, schemaKey)
 	if err != nil {
 		return err
 	}
@@ -125,7 +126,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 		erasuresKey: nil, // drop pending erasures: nodes may have completed them since, and hold new documents
 	}
 	for _, entry := range entries {
-		if _, another := changed[entry.Key]; !another {
+		if _, replaced := changed[entry.Key]; !replaced {
 			if _, err := s.CompareAndSet(ctx, entry.Key, entry.Value, 0); err != nil {
 				return err
 			}
@@ -136,8 +137,7 @@ func Restore(ctx context.Context, r io.Reader, s Store) error {
 			return err
 		}
 	}
-	_, err = s.CompareAndSet(ctx, schemaKey, strconv.AppendUint(nil, format.value, 10), 0)
-	return err
+	return writeCounter(ctx, s, schemaKey, format.value, 0)
 }
 
 // RemoveUnfinished empties s if it contains the remains of an interrupted [Restore]. Otherwise it does nothing.
@@ -152,13 +152,6 @@ func RemoveUnfinished(ctx context.Context, s Store) error {
 		}
 	}
 	return err
-}
-
-func notEmpty(found []Entry) error {
-	if len(found) == 0 {
-		return nil
-	}
-	return ErrNotEmpty
 }
 
 func readBackup(r io.Reader) (entries []Entry, err error) {

@@ -31,7 +31,7 @@ func backedUp(t *testing.T) (doc store.BucketDoc, text []byte) {
 	return doc, out.Bytes()
 }
 
-func TestARestoredStoreBeginsAGenerationOfItsOwn(t *testing.T) {
+func TestARestoredStoreStartsANewGeneration(t *testing.T) {
 	doc, text := backedUp(t)
 	path := filepath.Join(t.TempDir(), "s.db")
 	s, err := store.OpenFile(path)
@@ -65,7 +65,7 @@ func TestARestoredStoreBeginsAGenerationOfItsOwn(t *testing.T) {
 	assert.Greater(t, next, generation+5)
 }
 
-func TestABackupThatIsNotWholeIsRefused(t *testing.T) {
+func TestAnIncompleteBackupIsRefused(t *testing.T) {
 	_, text := backedUp(t)
 	whole := string(text)
 	lines := strings.SplitAfter(whole, "\n")

@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -47,17 +46,12 @@ func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap
 	}
 	for {
 		past, revision, err := b.balanced(ctx, bucket, uuid)
-		var corrupt *CorruptError
-		if err != nil && !errors.As(err, &corrupt) {
+		if _, corrupt := errors.AsType[*CorruptError](err); err != nil && !corrupt {
 			return err
 		}
 		past = slices.DeleteFunc(past, func(other vbmap.Past) bool { return sameNodes(other.Nodes, m.Nodes) })
 		past = slices.Insert(past, 0, m)
-		value, err := encodeBalanced(uuid, past[:min(len(past), keptBalanced)])
-		if err != nil {
-			return fmt.Errorf("bucket %q: %w", bucket, err)
-		}
-		_, err = b.store.CompareAndSet(ctx, balancedPrefix+bucket, value, revision)
+		err = writeJSON(ctx, b.store, balancedPrefix+bucket, encodeBalanced(uuid, past[:min(len(past), keptBalanced)]), revision)
 		if !errors.Is(err, ErrConflict) {
 			return err
 		}
@@ -78,34 +72,28 @@ func sameNodes(a, b []vbmap.Node) bool {
 
 func (b *Buckets) balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, uint64, error) {
 	key := balancedPrefix + bucket
-	value, revision, err := b.store.Get(ctx, key)
-	if errors.Is(err, ErrNotFound) {
-		return nil, 0, nil
+	var doc balancedDocument
+	revision, err := readJSON(ctx, b.store, key, &doc)
+	if err != nil || revision == 0 {
+		return nil, revision, err
 	}
-	if err != nil {
-		return nil, 0, err
-	}
-	past, err := decodeBalanced(key, uuid, value)
+	past, err := decodeBalanced(key, uuid, doc)
 	return past, revision, err
 }
 
-func encodeBalanced(uuid string, past []vbmap.Past) ([]byte, error) {
+func encodeBalanced(uuid string, past []vbmap.Past) balancedDocument {
 	doc := balancedDocument{Schema: SchemaVersion, UUID: uuid}
 	for _, m := range past {
-		names := places{}
+		names := nodeIndex{}
 		stored := balancedStored{Nodes: m.Nodes, Map: names.chains(m.Map)}
 		stored.Members = names.list()
 		doc.Maps = append(doc.Maps, stored)
 	}
-	return json.Marshal(doc)
+	return doc
 }
 
 // decodeBalanced decodes the kept maps. Those of an earlier bucket of the same name are ignored.
-func decodeBalanced(key, uuid string, value []byte) ([]vbmap.Past, error) {
-	var doc balancedDocument
-	if err := json.Unmarshal(value, &doc); err != nil {
-		return nil, &CorruptError{Key: key, Err: err}
-	}
+func decodeBalanced(key, uuid string, doc balancedDocument) ([]vbmap.Past, error) {
 	if doc.Schema != SchemaVersion {
 		return nil, &SchemaError{Key: key, Found: doc.Schema}
 	}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -23,11 +21,11 @@ const (
 // managers on the same store.
 type Buckets struct {
 	store     Store
-	documents documents
+	documents documentCache
 	epochs    epochQueue
 
-	mu    sync.Mutex
-	lines map[string]*commitLine // by bucket
+	mu     sync.Mutex
+	queues map[string]*commitQueue // by bucket
 }
 
 // NewBuckets opens a store. It marks an empty store with the current schema version, and returns a *[SchemaError] if the store has an
@@ -36,45 +34,17 @@ func NewBuckets(ctx context.Context, s Store) (*Buckets, error) {
 	if err := checkSchema(ctx, s); err != nil {
 		return nil, err
 	}
-	return &Buckets{store: s, epochs: epochQueue{writing: make(chan struct{}, 1)}, lines: map[string]*commitLine{}}, nil
-}
-
-// errUnfinished means that the store has entries, but no schema, which [Restore] writes last.
-var errUnfinished = errors.New("a restore was interrupted: run the restore again")
-
-func checkSchema(ctx context.Context, s Store) error {
-	found, err := counter(ctx, s, schemaKey)
-	switch {
-	case err != nil:
-		return err
-	case found.revision == 0:
-		entries, err := s.List(ctx, "")
-		another := slices.ContainsFunc(entries, func(e Entry) bool { return e.Key == schemaKey })
-		if err == nil && len(entries) > 0 && !another {
-			err = &CorruptError{Key: schemaKey, Err: errUnfinished}
-		}
-		if err != nil {
-			return err
-		}
-		_, err = s.CompareAndSet(ctx, schemaKey, strconv.AppendInt(nil, SchemaVersion, 10), 0)
-		if errors.Is(err, ErrConflict) {
-			return checkSchema(ctx, s) // another manager wrote the schema first
-		}
-		return err
-	case !supported(found.value):
-		return &SchemaError{Key: schemaKey, Found: int(min(found.value, 1<<30))}
-	}
-	return nil
+	return &Buckets{store: s, epochs: epochQueue{writing: make(chan struct{}, 1)}, queues: map[string]*commitQueue{}}, nil
 }
 
 // Untouched reports whether a store still has to be populated from a configuration. That is the case if no manager has ever managed a bucket in the
 // store, or if [SetFilling] has recorded that some of the initial buckets may be missing.
 func Untouched(ctx context.Context, s Store) (bool, error) {
-	filling, err := counter(ctx, s, fillingKey)
+	filling, err := readCounter(ctx, s, fillingKey)
 	if err != nil || filling.revision > 0 {
 		return err == nil, err
 	}
-	epoch, err := counter(ctx, s, epochKey)
+	epoch, err := readCounter(ctx, s, epochKey)
 	return err == nil && epoch.revision == 0, err
 }
 
@@ -83,7 +53,7 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	if err := checkSchema(ctx, s); err != nil {
 		return err
 	}
-	is, err := counter(ctx, s, fillingKey)
+	is, err := readCounter(ctx, s, fillingKey)
 	switch {
 	case err != nil:
 	case filling && is.revision == 0:
@@ -94,42 +64,8 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	return err
 }
 
-// add adds n to a number in the store, and returns the sum.
-func (b *Buckets) add(ctx context.Context, key string, n uint64) (uint64, error) {
-	for {
-		last, err := counter(ctx, b.store, key)
-		if err != nil {
-			return 0, err
-		}
-		next := last.value + n
-		_, err = b.store.CompareAndSet(ctx, key, strconv.AppendUint(nil, next, 10), last.revision)
-		if errors.Is(err, ErrConflict) {
-			continue
-		}
-		return next, err
-	}
-}
-
 // cutBucket returns the bucket's name in the key of its document.
 func cutBucket(key string) (name string, ok bool) { return strings.CutPrefix(key, bucketPrefix) }
-
-type count struct{ value, revision uint64 }
-
-// counter reads a decimal number; if it was never written, it is 0 with revision 0.
-func counter(ctx context.Context, s Store, key string) (count, error) {
-	value, revision, err := s.Get(ctx, key)
-	if errors.Is(err, ErrNotFound) {
-		return count{}, nil
-	}
-	if err != nil {
-		return count{}, err
-	}
-	number, err := strconv.ParseUint(string(value), 10, 64)
-	if err != nil {
-		return count{}, &CorruptError{Key: key, Err: err}
-	}
-	return count{value: number, revision: revision}, nil
-}
 
 // Create stores a new bucket and returns it with its revision. If the bucket already exists, the error is [ErrConflict].
 func (b *Buckets) Create(ctx context.Context, doc BucketDoc) (BucketDoc, error) {
@@ -204,11 +140,9 @@ func (b *Buckets) update(ctx context.Context, bucket string, edit func(doc *Buck
 			return BucketDoc{}, err
 		}
 		doc.Name = bucket
-		doc, err = b.write(ctx, doc, revision)
-		if errors.Is(err, ErrConflict) {
-			continue
+		if doc, err = b.write(ctx, doc, revision); !errors.Is(err, ErrConflict) {
+			return doc, err
 		}
-		return doc, err
 	}
 }
 

@@ -43,70 +43,68 @@ func (b *Buckets) UpdateChain(ctx context.Context, bucket string, vb int, old, u
 //
 // It also claims the bucket for epoch, as [Buckets.Claim] does; epoch 0 claims nothing and is never refused.
 func (b *Buckets) UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...ChainChange) error {
-	line := b.line(bucket)
+	queue := b.queueOf(bucket)
 	c := &commit{epoch: epoch, changes: changes, done: make(chan struct{})}
-	b.enqueue(line, c)
+	b.enqueue(queue, c)
 	select {
 	case <-c.done:
 		return c.err
 	case <-ctx.Done():
-		b.leave(line, c)
+		b.leave(queue, c)
 		return ctx.Err()
-	case line.writing <- struct{}{}:
+	case queue.writing <- struct{}{}:
 	}
-	defer func() { <-line.writing }()
-	line.rest(ctx, c)
-	batch := b.takeAll(line)
+	defer func() { <-queue.writing }()
+	queue.awaitNextWrite(ctx, c)
+	batch := b.takeAll(queue)
 	if len(batch) > 0 { // if empty, the previous writer has written ours too
-		b.writeBatch(ctx, bucket, line, batch)
+		b.writeBatch(ctx, bucket, queue, batch)
 	}
 	select {
 	case <-c.done:
 		return c.err
 	default:
-		b.leave(line, c)
+		b.leave(queue, c)
 		return ctx.Err()
 	}
 }
 
-// commitLine is the queue of commits for one bucket.
-type commitLine struct {
+// commitQueue is the queue of commits for one bucket.
+type commitQueue struct {
 	// writing is a semaphore for the current writer.
 	writing chan struct{}
-	// rested is when the next write may begin. Only the current writer may access it.
-	rested time.Time
+	// nextWrite is when the next write may begin. Only the current writer may access it.
+	nextWrite time.Time
 	// Buckets.mu guards waiting.
 	waiting []*commit
 }
 
 const (
-	// restPerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs here, so that commits
+	// pausePerVBucket is the time between two writes of a document, per vbucket: about ten times what a write costs here, so that commits
 	// take at most a tenth of a processor. For a typical bucket, it is 1 ms.
-	restPerVBucket = time.Microsecond
-	// longestStoreRest caps the pause between writes for a shared store, because clients of a vbucket wait for its commit.
-	longestStoreRest = 100 * time.Millisecond
+	pausePerVBucket = time.Microsecond
+	// maxSharedPause caps the pause between writes for a shared store, because clients of a vbucket wait for its commit.
+	maxSharedPause = 100 * time.Millisecond
 )
 
-// restAfter returns the pause between two writes. A write to a shared store loads several machines, so the pause keeps that store busy for at most a fifth
+// pauseAfter returns the pause between two writes. A write to a shared store loads several machines, so the pause keeps that store busy for at most a fifth
 // of the time. The slower it is, the more commits share a write.
-func (b *Buckets) restAfter(write time.Duration, vbuckets int) time.Duration {
-	rest := time.Duration(vbuckets) * restPerVBucket
+func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
+	rest := time.Duration(vbuckets) * pausePerVBucket
 	if _, shared := b.store.(Leased); shared {
-		return max(rest, min(4*write, longestStoreRest))
+		return max(rest, min(4*write, maxSharedPause))
 	}
 	return rest
 }
 
-// rest waits until the next write may begin, or until another writer has dealt with c.
-func (l *commitLine) rest(ctx context.Context, c *commit) {
-	pause := time.Until(l.rested)
+// awaitNextWrite waits until the next write may begin, or until another writer has dealt with c.
+func (l *commitQueue) awaitNextWrite(ctx context.Context, c *commit) {
+	pause := time.Until(l.nextWrite)
 	if pause <= 0 {
 		return
 	}
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
 	select {
-	case <-timer.C:
+	case <-time.After(pause):
 	case <-c.done:
 	case <-ctx.Done():
 	}
@@ -120,40 +118,40 @@ type commit struct {
 	err     error
 }
 
-func (b *Buckets) line(bucket string) *commitLine {
+func (b *Buckets) queueOf(bucket string) *commitQueue {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	line := b.lines[bucket]
-	if line == nil {
-		line = &commitLine{writing: make(chan struct{}, 1)}
-		b.lines[bucket] = line
+	queue := b.queues[bucket]
+	if queue == nil {
+		queue = &commitQueue{writing: make(chan struct{}, 1)}
+		b.queues[bucket] = queue
 	}
-	return line
+	return queue
 }
 
-func (b *Buckets) enqueue(line *commitLine, commits ...*commit) {
+func (b *Buckets) enqueue(queue *commitQueue, commits ...*commit) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	line.waiting = append(line.waiting, commits...)
+	queue.waiting = append(queue.waiting, commits...)
 }
 
-func (b *Buckets) leave(line *commitLine, c *commit) {
+func (b *Buckets) leave(queue *commitQueue, c *commit) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	line.waiting = slices.DeleteFunc(line.waiting, func(other *commit) bool { return other == c })
+	queue.waiting = slices.DeleteFunc(queue.waiting, func(other *commit) bool { return other == c })
 }
 
-func (b *Buckets) takeAll(line *commitLine) []*commit {
+func (b *Buckets) takeAll(queue *commitQueue) []*commit {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	batch := line.waiting
-	line.waiting = nil
+	batch := queue.waiting
+	queue.waiting = nil
 	return batch
 }
 
 // writeBatch commits a batch with the writer's context. If that ends first, the batch returns to the queue, because the
 // other callers have their own contexts.
-func (b *Buckets) writeBatch(ctx context.Context, bucket string, line *commitLine, batch []*commit) {
+func (b *Buckets) writeBatch(ctx context.Context, bucket string, queue *commitQueue, batch []*commit) {
 	began := time.Now()
 	doc, err := b.update(ctx, bucket, func(doc *BucketDoc) error {
 		doc.Map = slices.Clone(doc.Map)
@@ -168,11 +166,11 @@ func (b *Buckets) writeBatch(ctx context.Context, bucket string, line *commitLin
 		return nil
 	})
 	if err != nil && ctx.Err() != nil {
-		b.enqueue(line, batch...)
+		b.enqueue(queue, batch...)
 		return
 	}
 	if err == nil {
-		line.rested = time.Now().Add(b.restAfter(time.Since(began), doc.VBuckets))
+		queue.nextWrite = time.Now().Add(b.pauseAfter(time.Since(began), doc.VBuckets))
 		b.documents.keep(bucketPrefix+bucket, doc)
 	}
 	for _, c := range batch {

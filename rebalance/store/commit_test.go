@@ -41,7 +41,7 @@ func openGate(t *testing.T) (*Buckets, *gated) {
 	_, err = buckets.Create(t.Context(), doc)
 	require.NoError(t, err)
 	gate := &gated{Store: memory, pass: make(chan struct{})}
-	return &Buckets{store: gate, lines: map[string]*commitLine{}}, gate
+	return &Buckets{store: gate, queues: map[string]*commitQueue{}}, gate
 }
 
 // commitLater starts the commit of a chain, and returns when it waits: for the gate or in the queue.
@@ -59,7 +59,7 @@ func chainsIn(t *testing.T, b *Buckets) vbmap.Map {
 	return doc.Map
 }
 
-func TestCommitsThatWaitGoTogether(t *testing.T) {
+func TestWaitingCommitsShareAWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		buckets, gate := openGate(t)
 		first := commitLater(t.Context(), buckets, 0, "b", "a")
@@ -116,7 +116,7 @@ func TestACommitOutlivesTheCallerThatWritesIt(t *testing.T) {
 	})
 }
 
-func TestACallerThatGivesUpInLineLeavesIt(t *testing.T) {
+func TestACancelledCommitLeavesTheQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		buckets, gate := openGate(t)
 		first := commitLater(t.Context(), buckets, 0, "b", "a")
@@ -124,7 +124,7 @@ func TestACallerThatGivesUpInLineLeavesIt(t *testing.T) {
 		gone := commitLater(impatient, buckets, 1, "b", "a")
 		cancel()
 		require.ErrorIs(t, <-gone, context.Canceled)
-		assert.Empty(t, buckets.line("orders").waiting)
+		assert.Empty(t, buckets.queueOf("orders").waiting)
 		gate.pass <- struct{}{}
 		require.NoError(t, <-first)
 		assert.Equal(t, vbmap.Chain{"a", "b"}, chainsIn(t, buckets)[1], "it was not written")
@@ -144,10 +144,10 @@ type lease interface {
 }
 
 func TestASharedStoreThatIsSlowGetsFewerWrites(t *testing.T) {
-	for write, rest := range map[time.Duration]time.Duration{5 * time.Millisecond: 20 * time.Millisecond, time.Second: longestStoreRest} {
+	for write, rest := range map[time.Duration]time.Duration{5 * time.Millisecond: 20 * time.Millisecond, time.Second: maxSharedPause} {
 		synctest.Test(t, func(t *testing.T) {
 			buckets, gate := openGate(t)
-			assert.Equal(t, restPerVBucket, buckets.restAfter(write, 1), "a file gets no such rest: clients would wait for nothing")
+			assert.Equal(t, pausePerVBucket, buckets.pauseAfter(write, 1), "a file gets no such rest: clients would wait for nothing")
 			buckets.store = shared{Store: gate}
 			first := commitLater(t.Context(), buckets, 0, "b", "a")
 			second := commitLater(t.Context(), buckets, 1, "b", "a")

@@ -22,8 +22,8 @@ type Disk interface {
 // sees what is already on disk. One goroutine commits the writes in the order of their revisions, all waiting ones together.
 type diskStore struct {
 	disk Disk
-	// kept is the content on disk. Only the committing goroutine changes it, after each commit.
-	kept   *Memory
+	// cache is a copy of the content on disk. Only the committing goroutine changes it, after each commit.
+	cache  *Memory
 	writes chan *diskWrite
 	// closing is closed by the first Close, ended when the goroutine has ended.
 	closing, ended chan struct{}
@@ -36,10 +36,10 @@ var _ Store = (*diskStore)(nil)
 // New returns a store backed by d. The disk is closed when the store is closed, or at once if loading fails.
 func New(d Disk) (Store, error) {
 	s := &diskStore{
-		disk: d, kept: NewMemory(),
+		disk: d, cache: NewMemory(),
 		writes: make(chan *diskWrite), closing: make(chan struct{}), ended: make(chan struct{}),
 	}
-	if err := s.kept.load(d); err != nil {
+	if err := s.cache.load(d); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
 	go s.commitAll()
@@ -58,17 +58,17 @@ func (m *Memory) load(d Disk) error {
 
 // Get implements [Store].
 func (s *diskStore) Get(ctx context.Context, key string) ([]byte, uint64, error) {
-	return s.kept.Get(ctx, key)
+	return s.cache.Get(ctx, key)
 }
 
 // List implements [Store].
 func (s *diskStore) List(ctx context.Context, prefix string) ([]Entry, error) {
-	return s.kept.List(ctx, prefix)
+	return s.cache.List(ctx, prefix)
 }
 
 // Watch implements [Store].
 func (s *diskStore) Watch(ctx context.Context, prefix string) (<-chan Change, error) {
-	return s.kept.Watch(ctx, prefix)
+	return s.cache.Watch(ctx, prefix)
 }
 
 // CompareAndSet implements [Store].
@@ -88,7 +88,7 @@ func (s *diskStore) Close() error {
 	s.close.Do(func() {
 		close(s.closing)
 		<-s.ended
-		s.closed = errors.Join(s.kept.Close(), s.disk.Close())
+		s.closed = errors.Join(s.cache.Close(), s.disk.Close())
 	})
 	return s.closed
 }
@@ -125,11 +125,11 @@ func (s *diskStore) write(ctx context.Context, w *diskWrite) (uint64, error) {
 	}
 }
 
-// A commit has at most maxTogether writes, so that a steady stream of writes can't delay answers. Unless it is a single write, it has at most maxBytes
+// A commit has at most maxBatchWrites writes, so that a steady stream of writes can't delay answers. Unless it is a single write, it has at most maxBatchBytes
 // bytes, because etcd accepts only 1.5 MiB.
 const (
-	maxTogether = 64
-	maxBytes    = 1 << 20
+	maxBatchWrites = 64
+	maxBatchBytes  = 1 << 20
 )
 
 // commitAll commits writes until the store is closed.
@@ -140,7 +140,7 @@ func (s *diskStore) commitAll() {
 		case w := <-s.writes:
 			for w != nil {
 				var writes []*diskWrite
-				writes, w = s.together(w)
+				writes, w = s.nextBatch(w)
 				s.commit(writes)
 			}
 		case <-s.closing:
@@ -149,14 +149,14 @@ func (s *diskStore) commitAll() {
 	}
 }
 
-// together returns a write and those waiting behind it. A write that doesn't fit into the same commit is returned as next.
-func (s *diskStore) together(first *diskWrite) (writes []*diskWrite, next *diskWrite) {
+// nextBatch returns a write and those waiting behind it. A write that doesn't fit into the same commit is returned as next.
+func (s *diskStore) nextBatch(first *diskWrite) (writes []*diskWrite, next *diskWrite) {
 	writes = []*diskWrite{first}
 	size := first.size()
-	for len(writes) < maxTogether {
+	for len(writes) < maxBatchWrites {
 		select {
 		case w := <-s.writes:
-			if size += w.size(); size > maxBytes {
+			if size += w.size(); size > maxBatchBytes {
 				return writes, w
 			}
 			writes = append(writes, w)
@@ -169,16 +169,16 @@ func (s *diskStore) together(first *diskWrite) (writes []*diskWrite, next *diskW
 
 func (w *diskWrite) size() int { return len(w.key) + len(w.value) }
 
-// commit decides on each write as if the ones before it were done, writes the accepted ones in one transaction, and
+// commit checks each write as if the ones before it were done, writes the accepted ones in one transaction, and
 // answers all.
 func (s *diskStore) commit(writes []*diskWrite) {
 	var changes []Change
-	last := s.kept.revision // only this goroutine writes to it
+	last := s.cache.revision // only this goroutine writes to it
 	made := map[string]uint64{}
 	for _, w := range writes {
 		found, ok := made[w.key]
 		if !ok {
-			found = s.kept.entries[w.key].Revision
+			found = s.cache.entries[w.key].Revision
 		}
 		if w.err = w.refuse(found); w.err != nil {
 			continue
@@ -196,7 +196,7 @@ func (s *diskStore) commit(writes []*diskWrite) {
 				w.revision, w.err = 0, err // it may have been refused because of a write that then failed
 			}
 		} else {
-			s.kept.applyAll(changes)
+			s.cache.applyAll(changes)
 		}
 	}
 	for _, w := range writes {

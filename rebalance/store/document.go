@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -95,20 +96,6 @@ func (e *CorruptError) Error() string {
 
 func (e *CorruptError) Unwrap() error { return e.Err }
 
-// SchemaError means that a document, or a whole store, has a version that this program does not support.
-type SchemaError struct {
-	Key   string
-	Found int
-}
-
-func (e *SchemaError) Error() string {
-	supported := fmt.Sprint(SchemaVersion)
-	if e.Key == schemaKey { // the schema of the whole store
-		supported = fmt.Sprintf("%d to %d", SchemaVersion, bucketKindsFormat)
-	}
-	return fmt.Sprintf("store: %q has schema version %d, this program supports %s", e.Key, e.Found, supported)
-}
-
 // document is the stored form of a bucket. Chains refer to nodes by their index in Nodes, which keeps a map of 65 536
 // vbuckets well below the size limit of common stores; -1 means undefined.
 type document struct {
@@ -127,10 +114,10 @@ type document struct {
 	Collections json.RawMessage `json:"collections,omitempty"`
 }
 
-const nobody = -1
+const undefinedNode = -1
 
 func encode(d BucketDoc) ([]byte, error) {
-	names := places{}
+	names := nodeIndex{}
 	stored := document{
 		Schema: SchemaVersion, Name: d.Name, UUID: d.UUID, VBuckets: d.VBuckets, Replicas: d.Replicas, Epoch: d.Epoch,
 		Servers: names.chain(d.Servers), Clients: d.Clients, Collections: d.Collections,
@@ -146,15 +133,15 @@ func encode(d BucketDoc) ([]byte, error) {
 	return append(append(text[:len(text)-1], maps...), '}'), nil
 }
 
-// places numbers node names in order of appearance.
-type places map[string]int
+// nodeIndex numbers node names in order of appearance.
+type nodeIndex map[string]int
 
-func (p places) chain(nodes []string) []int { return p.add(make([]int, 0, len(nodes)), nodes) }
+func (p nodeIndex) chain(nodes []string) []int { return p.add(make([]int, 0, len(nodes)), nodes) }
 
-func (p places) add(numbers []int, nodes []string) []int {
+func (p nodeIndex) add(numbers []int, nodes []string) []int {
 	for _, node := range nodes {
 		if node == vbmap.Undefined {
-			numbers = append(numbers, nobody)
+			numbers = append(numbers, undefinedNode)
 			continue
 		}
 		number, ok := p[node]
@@ -168,7 +155,7 @@ func (p places) add(numbers []int, nodes []string) []int {
 }
 
 // appendMap appends a map as a further field of an object, unless it is empty.
-func (p places) appendMap(text []byte, field string, m vbmap.Map) []byte {
+func (p nodeIndex) appendMap(text []byte, field string, m vbmap.Map) []byte {
 	if len(m) == 0 {
 		return text
 	}
@@ -188,7 +175,7 @@ func (p places) appendMap(text []byte, field string, m vbmap.Map) []byte {
 	return append(text, ']')
 }
 
-func (p places) chains(m vbmap.Map) [][]int {
+func (p nodeIndex) chains(m vbmap.Map) [][]int {
 	if m == nil {
 		return nil
 	}
@@ -201,7 +188,7 @@ func (p places) chains(m vbmap.Map) [][]int {
 	return chains
 }
 
-func (p places) list() []string {
+func (p nodeIndex) list() []string {
 	names := make([]string, len(p))
 	for name, number := range p {
 		names[number] = name
@@ -242,7 +229,7 @@ func named(numbers []int, nodes []string) ([]string, error) {
 	names := make([]string, len(numbers))
 	for i, number := range numbers {
 		switch {
-		case number == nobody:
+		case number == undefinedNode:
 			names[i] = vbmap.Undefined
 		case number < 0 || number >= len(nodes):
 			return nil, fmt.Errorf("node number %d of %d", number, len(nodes))
@@ -266,4 +253,45 @@ func namedMap(chains [][]int, nodes []string) (vbmap.Map, error) {
 		m[vb] = names
 	}
 	return m, nil
+}
+
+// documentCache caches the buckets' documents as last read or written. A rebalance needs the document for every move, and decoding a large
+// one takes longer than a small move. The cache only saves the decoding: the store is always read first, and a cached document with
+// another revision is not used. The zero value is ready.
+type documentCache struct {
+	mu    sync.Mutex
+	byKey map[string]BucketDoc
+}
+
+// decode returns the document that is stored under a key. It must not be modified.
+func (d *documentCache) decode(key string, value []byte, revision uint64) (BucketDoc, error) {
+	d.mu.Lock()
+	known := d.byKey[key]
+	d.mu.Unlock()
+	if known.Revision == revision {
+		return known, nil
+	}
+	doc, err := decode(key, value, revision)
+	if err == nil {
+		d.keep(key, doc)
+	}
+	return doc, err
+}
+
+// keep caches a document, which must equal what decoding returns, and must not be modified afterwards.
+func (d *documentCache) keep(key string, doc BucketDoc) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.byKey == nil {
+		d.byKey = map[string]BucketDoc{}
+	}
+	if d.byKey[key].Revision < doc.Revision {
+		d.byKey[key] = doc
+	}
+}
+
+func (d *documentCache) forget(key string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.byKey, key)
 }

@@ -2,20 +2,15 @@ package store
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 	"time"
 )
 
-// A bucket that is flushed or deleted may have copies on nodes that are down. What they still have to delete is recorded first, so
+// A bucket that is flushed or deleted may have copies on nodes that are down. The pending deletions are recorded first, so
 // that the documents don't come back if the manager dies or a node returns.
 
-const (
-	erasuresKey = "erasures"
-	// erasuresFormat is the schema version of a store that has had an erasure. Older programs would not carry it out.
-	erasuresFormat = 3
-)
+const erasuresKey = "erasures"
 
 // Erasure is a flush or deletion of a bucket that some nodes still have to carry out.
 type Erasure struct {
@@ -45,17 +40,13 @@ func (b *Buckets) Erasures(ctx context.Context) ([]Erasure, error) {
 }
 
 func (b *Buckets) erasures(ctx context.Context) (doc erasuresDocument, revision uint64, err error) {
-	value, revision, err := b.store.Get(ctx, erasuresKey)
-	if errors.Is(err, ErrNotFound) {
-		return erasuresDocument{Schema: SchemaVersion}, 0, nil
-	}
-	if err == nil {
-		if err := json.Unmarshal(value, &doc); err != nil {
-			return doc, 0, &CorruptError{Key: erasuresKey, Err: err}
-		}
-		if doc.Schema != SchemaVersion {
-			return doc, 0, &SchemaError{Key: erasuresKey, Found: doc.Schema}
-		}
+	revision, err = readJSON(ctx, b.store, erasuresKey, &doc)
+	switch {
+	case err != nil:
+	case revision == 0:
+		doc.Schema = SchemaVersion
+	case doc.Schema != SchemaVersion:
+		err = &SchemaError{Key: erasuresKey, Found: doc.Schema}
 	}
 	return doc, revision, err
 }
@@ -70,16 +61,11 @@ func (b *Buckets) ChangeErasures(ctx context.Context, edit func([]Erasure) []Era
 		}
 		doc.Erasures = slices.DeleteFunc(edit(doc.Erasures), func(e Erasure) bool { return len(e.Nodes) == 0 })
 		if len(doc.Erasures) > 0 {
-			if err := setCounter(ctx, b.store, schemaKey, erasuresFormat); err != nil {
+			if err := raiseCounter(ctx, b.store, schemaKey, erasuresFormat); err != nil {
 				return nil, err
 			}
 		}
-		value, err := json.Marshal(doc)
-		if err != nil {
-			return nil, err
-		}
-		_, err = b.store.CompareAndSet(ctx, erasuresKey, value, revision)
-		if !errors.Is(err, ErrConflict) {
+		if err := writeJSON(ctx, b.store, erasuresKey, doc, revision); !errors.Is(err, ErrConflict) {
 			return doc.Erasures, err
 		}
 	}

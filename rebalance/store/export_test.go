@@ -28,7 +28,7 @@ func FileHandle(s Store) *os.File { return s.(*diskStore).disk.(*fileDisk).handl
 
 // StuckFile is a store whose disk hangs: one write is accepted, and none is answered. It need not be closed.
 func StuckFile() Store {
-	f := &diskStore{kept: NewMemory(), writes: make(chan *diskWrite, 1), closing: make(chan struct{})}
+	f := &diskStore{cache: NewMemory(), writes: make(chan *diskWrite, 1), closing: make(chan struct{})}
 	return f
 }
 

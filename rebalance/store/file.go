@@ -3,6 +3,13 @@ package store
 import (
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // ErrInUse means that another process, or this one, already has the store's file open. It comes in a *[FileError].
@@ -38,4 +45,116 @@ func OpenFile(path string) (Store, error) {
 		return nil, err
 	}
 	return New(disk)
+}
+
+// A new file is written under another name and then put in place in one step, so that a kill in between leaves either
+// no store or a complete one.
+
+// unfinished is the infix in the temporary name of a store's file, followed by a number.
+const unfinished = ".new-"
+
+// makeFile creates the file of an empty store, unless there is one. Of several concurrent calls one succeeds, and all
+// use its file.
+func makeFile(path string) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return nil // if something is wrong with it, opening it will say so
+	}
+	failed := func(err error) error { return &FileError{Path: path, Err: fmt.Errorf("store: not created: %w", err)} }
+	made, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+unfinished+"*")
+	if err != nil {
+		return failed(err)
+	}
+	defer func() { _ = os.Remove(made.Name()) }()
+	if err := made.Close(); err != nil {
+		return failed(err)
+	}
+	d := &fileDisk{path: made.Name()}
+	if err := d.open(made.Name(), fileTuning{}); err != nil {
+		return failed(err)
+	}
+	if err := errors.Join(d.initialise(), d.Close()); err != nil {
+		return failed(err)
+	}
+	// Link it rather than rename it: renaming would replace a file that another process has created meanwhile.
+	err = os.Link(made.Name(), path)
+	if errors.Is(err, fs.ErrExist) || errors.Is(err, fs.ErrNotExist) {
+		return nil // another process created the file first, and may have removed ours as unfinished
+	}
+	if err != nil {
+		return nil // the file system has no links: create the file in place
+	}
+	if err := atomicfile.SyncDir(filepath.Dir(path)); err != nil {
+		return &FileError{Path: filepath.Dir(path), Err: fmt.Errorf("store: %w", err)}
+	}
+	return nil
+}
+
+// removeUnfinished removes the temporary files that killed processes have left. The caller has the store open, so no other process can be creating it
+// successfully now.
+func removeUnfinished(path string) {
+	entries, err := os.ReadDir(filepath.Dir(path))
+	if err != nil {
+		return
+	}
+	for _, entry := range entries {
+		number, ok := strings.CutPrefix(entry.Name(), filepath.Base(path)+unfinished)
+		if ok && number != "" && strings.Trim(number, "0123456789") == "" {
+			_ = os.Remove(filepath.Join(filepath.Dir(path), entry.Name()))
+		}
+	}
+}
+
+// readAttempts bounds the copies that [ReadFile] makes of a file that keeps changing.
+const readAttempts = 10
+
+// ErrNoCopy means that [ReadFile] could not make its temporary copy. The file itself may be fine.
+var ErrNoCopy = errors.New("cannot make a temporary copy of the file")
+
+// ReadFile returns the content of a store's file, in memory. The file is neither changed nor locked, and may be in use by a manager.
+// Errors are as for [OpenFile], except that the error wraps fs.ErrNotExist if there is no file.
+func ReadFile(path string) (*Memory, error) {
+	for attempt := 1; ; attempt++ {
+		before, err := os.Stat(path)
+		if err != nil {
+			return nil, &FileError{Path: path, Err: err}
+		}
+		kept, err := readCopy(path)
+		if err == nil {
+			return kept, nil
+		}
+		// A copy of a file that is being written may be half old and half new. The checksums show it.
+		after, stat := os.Stat(path)
+		if attempt == readAttempts || stat == nil && after.ModTime().Equal(before.ModTime()) && after.Size() == before.Size() {
+			return nil, err
+		}
+	}
+}
+
+// readCopy reads a copy of the file, which needs no lock.
+func readCopy(path string) (*Memory, error) {
+	failed := func(err error) error {
+		return &FileError{Path: path, Err: fmt.Errorf("store: not read: %w: %w", ErrNoCopy, err)}
+	}
+	scratch, err := os.CreateTemp("", "store")
+	if err != nil {
+		return nil, failed(err)
+	}
+	defer func() { _ = os.Remove(scratch.Name()) }()
+	original, err := os.Open(path)
+	if err == nil {
+		_, err = io.Copy(scratch, original)
+		err = errors.Join(err, original.Close())
+	}
+	if err := errors.Join(err, scratch.Close()); err != nil {
+		return nil, failed(err)
+	}
+	disk := &fileDisk{path: path}
+	if err := disk.open(scratch.Name(), fileTuning{noSync: true}); err != nil {
+		return nil, err
+	}
+	kept := NewMemory()
+	if err := errors.Join(kept.load(disk), disk.Close()); err != nil {
+		return nil, err
+	}
+	return kept, nil
 }

@@ -49,7 +49,7 @@ func set(t *testing.T, s store.Store, key, value string) uint64 {
 	return revision
 }
 
-func TestAFileThatIsOpenedAgainHoldsWhatItHeld(t *testing.T) {
+func TestAReopenedFileKeepsItsEntries(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	s := openFile(t, path)
 	set(t, s, "a", "1")
@@ -69,7 +69,7 @@ func TestAFileThatIsOpenedAgainHoldsWhatItHeld(t *testing.T) {
 	assert.Greater(t, set(t, s, "gone", "y"), gone+1, "also the delete, of which nothing is left, had a revision")
 }
 
-func TestAFileIsItsOwnersOnly(t *testing.T) {
+func TestOnlyTheOwnerCanReadAFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	openFile(t, path)
 	info, err := os.Stat(path)
@@ -102,7 +102,7 @@ func TestAFileThatIsOpenIsRefusedAtOnce(t *testing.T) {
 	openFile(t, path)
 }
 
-func TestOfSeveralWhoMakeAFileOneHasIt(t *testing.T) {
+func TestOnlyOneOfSeveralConcurrentCreatorsOpensAFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	var (
 		running sync.WaitGroup
@@ -130,7 +130,7 @@ func TestOfSeveralWhoMakeAFileOneHasIt(t *testing.T) {
 	assert.Equal(t, []string{"store"}, namesIn(t, filepath.Dir(path)))
 }
 
-func TestWhatKilledMakersLeaveIsRemoved(t *testing.T) {
+func TestTemporaryFilesOfKilledProcessesAreRemoved(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"store.new-123", "store.new-", "store.new-1x", "other.new-5", "store.old"} {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte("half"), 0o600))
@@ -175,7 +175,7 @@ func fill(t *testing.T, path string) []byte {
 	return whole
 }
 
-func TestAFileThatIsBrokenIsToldAndNotTouched(t *testing.T) {
+func TestACorruptFileIsReportedAndNotModified(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	whole := fill(t, path)
 	page := os.Getpagesize()
@@ -225,7 +225,7 @@ func alter(t *testing.T, path string, change func(tx *bbolt.Tx) error) {
 	require.NoError(t, db.Close())
 }
 
-func TestWhatIsMissingOrOldInAFileIsNoticed(t *testing.T) {
+func TestMissingOrOutdatedEntriesInAFileAreDetected(t *testing.T) {
 	for what, change := range map[string]func(tx *bbolt.Tx) error{
 		"an entry less": func(tx *bbolt.Tx) error {
 			return tx.Bucket([]byte("shearpin.entries")).Delete([]byte("key 007"))
@@ -298,7 +298,7 @@ func TestAFileOfAnotherProgramIsRefused(t *testing.T) {
 }
 
 // A file behaves like the in-memory store, even if it is closed and reopened in between.
-func TestAFileDoesWhatMemoryDoes(t *testing.T) {
+func TestAFileBehavesLikeTheMemoryStore(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
 	files := 0
@@ -384,7 +384,7 @@ func TestKeysThatAFileCannotHaveAreRefused(t *testing.T) {
 	set(t, s, strings.Repeat("x", 32768), "fits")
 }
 
-func TestNobodyWaitsForADiskLongerThanItsContext(t *testing.T) {
+func TestAWriteToAHangingDiskEndsWithItsContext(t *testing.T) {
 	s := store.StuckFile()
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error)
@@ -402,7 +402,7 @@ func TestNobodyWaitsForADiskLongerThanItsContext(t *testing.T) {
 	}
 }
 
-func TestAFullDiskCostsTheWriteAndNothingElse(t *testing.T) {
+func TestAFullDiskFailsOnlyTheWrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "store")
 	s, err := store.OpenFileOfSize(path, 1<<20)
 	require.NoError(t, err)

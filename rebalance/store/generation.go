@@ -2,10 +2,8 @@ package store
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
-	"strconv"
 	"time"
 )
 
@@ -18,9 +16,6 @@ const (
 	copiedKey     = "copied"
 	// firstGeneration is the generation of a store that was never restored.
 	firstGeneration = 1
-	// renewedFormat is the schema version of a store with a later generation. Programs that only support the first version would
-	// publish outdated maps from it.
-	renewedFormat = 2
 )
 
 // Version is the version of a published map.
@@ -38,7 +33,7 @@ func (v Version) Newer(other Version) bool {
 func (b *Buckets) Generation(ctx context.Context) (uint64, error) { return generation(ctx, b.store) }
 
 func generation(ctx context.Context, s Store) (uint64, error) {
-	found, err := counter(ctx, s, generationKey)
+	found, err := readCounter(ctx, s, generationKey)
 	return max(found.value, firstGeneration), err
 }
 
@@ -50,15 +45,8 @@ func (b *Buckets) Copied(ctx context.Context) (map[string]Version, error) {
 }
 
 func copiedVersions(ctx context.Context, s Store) (copied map[string]Version, revision uint64, err error) {
-	value, revision, err := s.Get(ctx, copiedKey)
-	if errors.Is(err, ErrNotFound) {
-		return map[string]Version{}, 0, nil
-	}
-	if err == nil {
-		if err = json.Unmarshal(value, &copied); err != nil {
-			err = &CorruptError{Key: copiedKey, Err: err}
-		}
-	}
+	copied = map[string]Version{}
+	revision, err = readJSON(ctx, s, copiedKey, &copied)
 	return copied, revision, err
 }
 
@@ -78,12 +66,7 @@ func changeCopied(ctx context.Context, s Store, change func(copied map[string]Ve
 		if maps.Equal(before, copied) {
 			return nil
 		}
-		value, err := json.Marshal(copied)
-		if err != nil {
-			return err
-		}
-		_, err = s.CompareAndSet(ctx, copiedKey, value, revision)
-		if !errors.Is(err, ErrConflict) {
+		if err := writeJSON(ctx, s, copiedKey, copied, revision); !errors.Is(err, ErrConflict) {
 			return err
 		}
 	}
@@ -112,13 +95,13 @@ func (b *Buckets) Renew(ctx context.Context, published uint64) (uint64, error) {
 		return 0, err
 	}
 	next := nextGeneration(max(old, published))
-	if err := setCounter(ctx, b.store, schemaKey, renewedFormat); err != nil {
+	if err := raiseCounter(ctx, b.store, schemaKey, renewedFormat); err != nil {
 		return 0, err
 	}
-	if err := setCounter(ctx, b.store, epochKey, firstEpoch(next)); err != nil {
+	if err := raiseCounter(ctx, b.store, epochKey, firstEpoch(next)); err != nil {
 		return 0, err
 	}
-	return next, setCounter(ctx, b.store, generationKey, next)
+	return next, raiseCounter(ctx, b.store, generationKey, next)
 }
 
 // firstEpoch is higher than all epochs of earlier generations. An outdated store may not know the latest epochs, which the nodes' agents may have seen.
@@ -126,17 +109,3 @@ func firstEpoch(generation uint64) uint64 { return generation * 1000 }
 
 // nextGeneration is the current time, so that two stores restored from one backup differ, but at least last+1.
 func nextGeneration(last uint64) uint64 { return max(last+1, uint64(max(0, time.Now().Unix()))) }
-
-// setCounter raises a number.
-func setCounter(ctx context.Context, s Store, key string, value uint64) error {
-	for {
-		found, err := counter(ctx, s, key)
-		if err != nil || found.value >= value {
-			return err
-		}
-		_, err = s.CompareAndSet(ctx, key, strconv.AppendUint(nil, value, 10), found.revision)
-		if !errors.Is(err, ErrConflict) {
-			return err
-		}
-	}
-}

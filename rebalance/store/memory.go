@@ -2,6 +2,7 @@ package store
 
 import (
 	"bytes"
+	"container/list"
 	"context"
 	"slices"
 	"strings"
@@ -152,6 +153,80 @@ func (m *Memory) apply(change Change) {
 			change := change
 			change.Value = bytes.Clone(change.Value)
 			w.add(change)
+		}
+	}
+}
+
+// watch holds the changes that its receiver has not taken yet: the last one of each key, oldest first.
+type watch struct {
+	prefix string
+	out    chan Change
+	// added signals that a change was added. It has room for one signal, which is enough.
+	added chan struct{}
+
+	mu      sync.Mutex
+	waiting *list.List // of Change
+	byKey   map[string]*list.Element
+}
+
+func newWatch(prefix string) *watch {
+	return &watch{
+		prefix:  prefix,
+		out:     make(chan Change),
+		added:   make(chan struct{}, 1),
+		waiting: list.New(),
+		byKey:   map[string]*list.Element{},
+	}
+}
+
+// add never blocks.
+func (w *watch) add(change Change) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if older, ok := w.byKey[change.Key]; ok {
+		w.waiting.Remove(older)
+	}
+	w.byKey[change.Key] = w.waiting.PushBack(change)
+	select {
+	case w.added <- struct{}{}:
+	default:
+	}
+}
+
+// next removes the oldest waiting change.
+func (w *watch) next() (Change, bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	oldest := w.waiting.Front()
+	if oldest == nil {
+		return Change{}, false
+	}
+	change, ok := w.waiting.Remove(oldest).(Change)
+	delete(w.byKey, change.Key)
+	return change, ok
+}
+
+// deliver sends changes to the receiver until ctx ends or closed is closed, then closes the receiver's channel.
+func (w *watch) deliver(ctx context.Context, closed <-chan struct{}) {
+	defer close(w.out)
+	for {
+		change, ok := w.next()
+		if !ok {
+			select {
+			case <-w.added:
+				continue
+			case <-ctx.Done():
+				return
+			case <-closed:
+				return
+			}
+		}
+		select {
+		case w.out <- change:
+		case <-ctx.Done():
+			return
+		case <-closed:
+			return
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 )
 
 var (
@@ -68,4 +69,14 @@ type Store interface {
 	Watch(ctx context.Context, prefix string) (<-chan Change, error)
 	// Close ends all watches and makes further calls fail. It may be called more than once.
 	Close() error
+}
+
+// Leased is a store that a manager uses under a lease, and can lose to another manager.
+type Leased interface {
+	Store
+	// Until returns the time at which the lease will expire unless it is renewed.
+	Until() time.Time
+	// Lost returns a channel that is closed when the lease is lost. Err then says why.
+	Lost() <-chan struct{}
+	Err() error
 }

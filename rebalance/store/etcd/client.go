@@ -85,7 +85,7 @@ func (c *client) do(request call) error {
 	m := c.members[int(before)%len(c.members)]
 	cluster, err := m.do(request)
 	if err == nil {
-		err = c.stranger(m, cluster)
+		err = c.checkCluster(m, cluster)
 	}
 	if err != nil {
 		c.failures.CompareAndSwap(before, before+1)
@@ -93,14 +93,14 @@ func (c *client) do(request call) error {
 	return err
 }
 
-// each asks all members at once, and yields their answers as they come, until ctx ends. The requests don't end with ctx but after callTime, so a member
+// each asks all members at once, and yields their answers as they come, until ctx ends. The requests don't end with ctx but after callTimeout, so a member
 // that is only a little slower than the others keeps its stream.
 func each[T any](ctx context.Context, c *client, ask func(context.Context, *member) T) iter.Seq[T] {
 	return func(yield func(T) bool) {
 		answers := make(chan T, len(c.members))
 		for _, m := range c.members {
 			c.asking.Go(func() { //nolint:contextcheck // see above
-				ctx, cancel := context.WithTimeout(c.life, callTime)
+				ctx, cancel := context.WithTimeout(c.life, callTimeout)
 				defer cancel()
 				answers <- ask(ctx, m)
 			})
@@ -125,7 +125,7 @@ func (c *client) KeepAliveOnce(ctx context.Context, lease int64) error {
 	for err := range each(ctx, c, func(ctx context.Context, m *member) error {
 		cluster, alive, err := m.renew(ctx, lease)
 		if err == nil {
-			err = c.stranger(m, cluster)
+			err = c.checkCluster(m, cluster)
 		}
 		if err == nil && !alive {
 			err = rpctypes.ErrLeaseNotFound
@@ -227,8 +227,8 @@ func refusal(err error) error {
 	return nil
 }
 
-// hopeless reports whether an error is permanent.
-func hopeless(err error) bool {
+// isPermanent reports whether an error is permanent.
+func isPermanent(err error) bool {
 	return errors.Is(err, clientv3.ErrNoAvailableEndpoints) || errors.Is(err, rpctypes.ErrAuthFailed) ||
 		errors.Is(err, rpctypes.ErrUserEmpty) || errors.Is(err, rpctypes.ErrPermissionDenied)
 }

@@ -6,8 +6,8 @@ type attempt struct {
 	leader, last, next string
 	// unanswered means that an earlier try had no answer, so it may have been applied, or may still be.
 	unanswered bool
-	// looking marks a read-only attempt, which only checks whether the conditions still hold.
-	looking bool
+	// checking marks a read-only attempt, which only checks whether the conditions still hold.
+	checking bool
 }
 
 // answer is etcd's response to an attempt.
@@ -28,7 +28,7 @@ const (
 	replaced verdict = "replaced" // another manager leads, or nobody
 	altered  verdict = "altered"  // somebody has restored or edited etcd
 	again    verdict = "again"    // outcome unknown: repeat the request
-	look     verdict = "look"     // outcome unknown: check whether an earlier try was applied
+	check    verdict = "check"    // outcome unknown: check whether an earlier try was applied
 )
 
 func (t attempt) decide(a answer) verdict {
@@ -36,8 +36,8 @@ func (t attempt) decide(a answer) verdict {
 	case a.failed:
 		return again
 	case a.refused && (t.unanswered || a.full):
-		return look
-	case a.refused, a.held && t.looking:
+		return check
+	case a.refused, a.held && t.checking:
 		return rejected
 	case a.held:
 		return written

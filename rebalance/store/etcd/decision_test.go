@@ -6,9 +6,9 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWhatAnAnswerMeans(t *testing.T) {
-	const first, unanswered, looking = "first try", "after one without an answer", "asking whether that arrived"
-	tries := map[string]attempt{first: {}, unanswered: {unanswered: true}, looking: {unanswered: true, looking: true}}
+func TestEachAnswerToACommitHasItsVerdict(t *testing.T) {
+	const first, unanswered, checking = "first try", "after one without an answer", "asking whether that arrived"
+	tries := map[string]attempt{first: {}, unanswered: {unanswered: true}, checking: {unanswered: true, checking: true}}
 	for _, c := range []struct {
 		try    string
 		answer answer
@@ -22,21 +22,21 @@ func TestWhatAnAnswerMeans(t *testing.T) {
 		{first, answer{leader: "other", head: "next"}, replaced},
 		{first, answer{}, replaced},
 		{first, answer{refused: true}, rejected},
-		{first, answer{refused: true, full: true}, look},
+		{first, answer{refused: true, full: true}, check},
 		{first, answer{failed: true}, again},
 
 		{unanswered, answer{held: true}, written},
 		{unanswered, answer{leader: "me", head: "next"}, written},
 		{unanswered, answer{leader: "me", head: "other"}, altered},
 		{unanswered, answer{leader: "other", head: "next"}, replaced},
-		{unanswered, answer{refused: true}, look},
+		{unanswered, answer{refused: true}, check},
 		{unanswered, answer{failed: true}, again},
 
-		{looking, answer{held: true}, rejected},
-		{looking, answer{leader: "me", head: "next"}, written},
-		{looking, answer{leader: "me", head: "other"}, altered},
-		{looking, answer{leader: "other", head: "next"}, replaced},
-		{looking, answer{failed: true}, again},
+		{checking, answer{held: true}, rejected},
+		{checking, answer{leader: "me", head: "next"}, written},
+		{checking, answer{leader: "me", head: "other"}, altered},
+		{checking, answer{leader: "other", head: "next"}, replaced},
+		{checking, answer{failed: true}, again},
 	} {
 		try := tries[c.try]
 		try.leader, try.last, try.next = "me", "last", "next"

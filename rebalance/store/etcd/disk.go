@@ -19,8 +19,8 @@ import (
 
 // Under the prefix are:
 //
-//	leader        who has the store, in JSON; it has a lease
-//	standbys/ID   a manager that waits, in JSON; it has a lease
+//	leader        the manager that has the store, in JSON; it has a lease
+//	standbys/ID   a standby, in JSON; it has a lease
 //	head          the last revision, and a random text for each commit: "17 5MX2…"
 //	entries/KEY   revision and value of an entry: "12 {…}", or "12z " and the compressed value
 const (
@@ -90,7 +90,7 @@ func (d *disk) corrupt(key string, err error) error {
 }
 
 func (d *disk) read(from, before string) (page []pair, err error) {
-	err = d.persist(func(ctx context.Context) (bool, error) {
+	err = d.retry(func(ctx context.Context) (bool, error) {
 		page, err = d.calls.Read(ctx, d.prefix+from, d.prefix+before, pageSize)
 		return err == nil, err
 	})
@@ -117,9 +117,9 @@ func (d *disk) Commit(changes []store.Change) error {
 		writes = append(writes, write)
 	}
 	var refused error
-	err := d.persist(func(ctx context.Context) (bool, error) {
+	return d.retry(func(ctx context.Context) (bool, error) {
 		send := writes
-		if try.looking {
+		if try.checking {
 			send = nil
 		}
 		held, found, err := d.calls.Write(ctx, conditions, send)
@@ -141,14 +141,13 @@ func (d *disk) Commit(changes []store.Change) error {
 			return true, d.lose(replacedBy(a.leader))
 		case altered:
 			return true, d.lose(errors.New("the data in etcd was restored or edited outside this manager"))
-		case look:
-			try.looking = true
+		case check:
+			try.checking = true
 		case again:
 			try.unanswered = true
 		}
 		return false, err
 	})
-	return err
 }
 
 // Close implements [store.Disk].

@@ -76,8 +76,8 @@ func OpenNow(ctx context.Context, o Options) (*Store, error) {
 }
 
 const (
-	// lookTime is the interval at which a standby checks who leads.
-	lookTime = 500 * time.Millisecond
+	// pollInterval is the interval at which a standby checks who leads.
+	pollInterval = 500 * time.Millisecond
 	// maxFailures is how many calls must fail in a row before that is reported, because one of several endpoints may be down.
 	maxFailures = 3
 )
@@ -85,18 +85,18 @@ const (
 // waiter opens a store.
 type waiter struct {
 	*Options
-	dial   func(Options) (calls, func() error, error)
-	hurry  bool
-	calls  calls
-	hangUp func() error
+	dial       func(Options) (calls, func() error, error)
+	noWait     bool
+	calls      calls
+	disconnect func() error
 
 	candidate candidate
 	failures  int       // consecutive failures
 	since     time.Time // time of the first of these failures
-	told      Wait
-	// worked means that etcd has accepted our login before. A password that stops working later is probably being changed.
-	worked bool
-	// vacant is since when there has been no leader, or zero if there is one.
+	reported  Wait
+	// loggedIn means that etcd has accepted our login before. A password that stops working later is probably being changed.
+	loggedIn bool
+	// vacant is when we first saw that there is no leader; zero if there is one.
 	vacant       time.Time
 	announcement announcement
 }
@@ -108,24 +108,24 @@ type candidate struct {
 	sent   time.Time
 }
 
-func newWaiter(o Options, hurry bool) *waiter {
+func newWaiter(o Options, noWait bool) *waiter {
 	o.Prefix = strings.TrimSuffix(o.Prefix, "/") + "/"
 	o.Endpoints = slices.Clone(o.Endpoints)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
-	return &waiter{Options: &o, dial: dial, hurry: hurry}
+	return &waiter{Options: &o, dial: dial, noWait: noWait}
 }
 
 func (w *waiter) open(ctx context.Context) (*Store, error) {
 	for {
 		s, err := w.try(ctx)
 		if s != nil || err != nil {
-			if err != nil && w.hangUp != nil {
+			if err != nil && w.disconnect != nil {
 				w.withdraw(ctx)
-				_ = w.hangUp()
+				_ = w.disconnect()
 			}
 			return s, err
 		}
-		sleep(ctx, lookTime) // if ctx has ended, try says so
+		timing.Sleep(ctx, pollInterval) // if ctx has ended, try says so
 	}
 }
 
@@ -143,15 +143,15 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		if w.failures++; w.failures == 1 {
 			w.since = time.Now()
 		}
-		if hopeless(err) && !w.worked || w.hurry && w.failures == maxFailures {
+		if isPermanent(err) && !w.loggedIn || w.noWait && w.failures == maxFailures {
 			return nil, w.failed(err)
 		}
 		if w.failures >= maxFailures {
-			w.tell(Wait{Err: err, Since: w.since})
+			w.report(Wait{Err: err, Since: w.since})
 		}
 		return nil, nil
 	}
-	w.failures, w.worked = 0, true
+	w.failures, w.loggedIn = 0, true
 	switch leader {
 	case "":
 		return nil, nil
@@ -159,10 +159,10 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		w.withdraw(ctx)
 		return w.lead(ctx)
 	}
-	if w.hurry {
+	if w.noWait {
 		return nil, w.failed(fmt.Errorf("%w: %s", store.ErrInUse, leaderOf(leader).Name))
 	}
-	w.tell(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
+	w.report(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
 	if w.Fitness != nil {
 		if err := w.announce(ctx, unfit); err != nil { // until this succeeds, the leader reports this standby as missing
 			w.Log.Debug("standby_not_announced", "err", err)
@@ -173,12 +173,12 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 
 func (w *waiter) failed(err error) error { return &store.FileError{Path: "etcd " + w.Prefix, Err: err} }
 
-// tell reports the reason for waiting, if it has changed.
-func (w *waiter) tell(now Wait) {
-	if now.Leader == w.told.Leader && (now.Err == nil) == (w.told.Err == nil) {
+// report reports the reason for waiting, if it has changed.
+func (w *waiter) report(now Wait) {
+	if now.Leader == w.reported.Leader && (now.Err == nil) == (w.reported.Err == nil) {
 		return
 	}
-	w.told = now
+	w.reported = now
 	if now.Err != nil {
 		w.Log.Warn("store_unavailable", "err", now.Err)
 	} else {
@@ -193,17 +193,17 @@ func (w *waiter) tell(now Wait) {
 func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {
-		if w.calls, w.hangUp, err = w.dial(*w.Options); err != nil {
+		if w.calls, w.disconnect, err = w.dial(*w.Options); err != nil {
 			return "", err
 		}
 	}
 	if fresh || w.failures > 0 {
-		if err := within(ctx, w.calls.Agree); err != nil {
+		if err := withTimeout(ctx, w.calls.Agree); err != nil {
 			return "", err
 		}
 	}
 	key := w.Prefix + leaderKey
-	err = within(ctx, func(ctx context.Context) error {
+	err = withTimeout(ctx, func(ctx context.Context) error {
 		found, err := w.calls.Read(ctx, key, key+"\x00", 1)
 		if len(found) > 0 {
 			leader = found[0].value
@@ -217,11 +217,11 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 	if w.vacant.IsZero() {
 		w.vacant = time.Now()
 	}
-	if unfit && !w.hurry && time.Since(w.vacant) < courtesy {
+	if unfit && !w.noWait && time.Since(w.vacant) < unfitDelay {
 		return "", nil
 	}
 	sent := timing.BootTime()
-	err = within(ctx, func(ctx context.Context) error {
+	err = withTimeout(ctx, func(ctx context.Context) error {
 		id, err := w.calls.Grant(ctx, leaseTime)
 		value, _ := json.Marshal(leaderDocument{ID: rand.Text(), Name: w.Name, URL: w.URL}) // encoding strings can't fail
 		w.candidate = candidate{id: id, leader: string(value), sent: sent}
@@ -230,7 +230,7 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 	if err != nil {
 		return "", err
 	}
-	err = within(ctx, func(ctx context.Context) error {
+	err = withTimeout(ctx, func(ctx context.Context) error {
 		put := change{pair: pair{key, w.candidate.leader}, lease: w.candidate.id}
 		held, found, err := w.calls.Write(ctx, []pair{{key: key}}, []change{put})
 		if leader = w.candidate.leader; err == nil && !held {
@@ -241,9 +241,9 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 	return leader, err
 }
 
-// within runs a call with a timeout.
-func within(ctx context.Context, call func(ctx context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+// withTimeout runs a call with a timeout.
+func withTimeout(ctx context.Context, call func(ctx context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return call(ctx)
 }
@@ -252,8 +252,8 @@ func within(ctx context.Context, call func(ctx context.Context) error) error {
 func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	l := newLease(w.calls, w.candidate.id, w.candidate.leader, w.candidate.sent)
 	stop := context.AfterFunc(ctx, func() { _ = l.lose(ctx.Err()) })
-	s, err := store.New(&disk{lease: l, prefix: w.Prefix, close: w.hangUp})
-	w.calls, w.hangUp = nil, nil // they belong to the store, which closes them
+	s, err := store.New(&disk{lease: l, prefix: w.Prefix, close: w.disconnect})
+	w.calls, w.disconnect = nil, nil // they belong to the store, which closes them
 	switch {
 	case !stop():
 		if err == nil {
@@ -263,8 +263,8 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 	case err == nil:
 		w.Log.Info("leading", "name", w.Name)
 		return &Store{Store: s, lease: l, prefix: w.Prefix}, nil
-	case l.Err() != nil && !w.hurry:
-		w.tell(Wait{Err: err, Since: time.Now()})
+	case l.Err() != nil && !w.noWait:
+		w.report(Wait{Err: err, Since: time.Now()})
 		return nil, nil
 	}
 	return nil, err

@@ -42,10 +42,10 @@ type manager struct {
 }
 
 // start lets a manager wait for the store.
-func start(t *testing.T, c calls, name string, hurry bool, tune ...func(*Options)) *manager {
+func start(t *testing.T, c calls, name string, noWait bool, tune ...func(*Options)) *manager {
 	t.Helper()
 	m := &manager{opened: make(chan *Store, 1)}
-	w := newWaiter(Options{Prefix: "/test", Name: name, Waiting: func(w Wait) { m.waits = append(m.waits, w) }}, hurry)
+	w := newWaiter(Options{Prefix: "/test", Name: name, Waiting: func(w Wait) { m.waits = append(m.waits, w) }}, noWait)
 	for _, change := range tune {
 		change(w.Options)
 	}
@@ -106,8 +106,8 @@ func TestTheNextManagerLeadsWhenTheFirstIsGone(t *testing.T) {
 		end    func(*link, *Store)
 		within time.Duration
 	}{
-		"closed":  {func(_ *link, s *Store) { _ = s.Close() }, lookTime},
-		"cut off": {func(l *link, _ *Store) { l.set(func() { l.cut = true }) }, leaseTime + lookTime},
+		"closed":  {func(_ *link, s *Store) { _ = s.Close() }, pollInterval},
+		"cut off": {func(l *link, _ *Store) { l.set(func() { l.cut = true }) }, leaseTime + pollInterval},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			etcd := newFakeEtcd()
@@ -119,7 +119,7 @@ func TestTheNextManagerLeadsWhenTheFirstIsGone(t *testing.T) {
 			require.Empty(t, second.opened, how)
 			assert.Equal(t, []Wait{{Leader: "m1"}}, second.waits)
 			assert.False(t, isLost(first))
-			assert.Greater(t, time.Until(first.Until()), ownTime-renewal-time.Millisecond)
+			assert.Greater(t, time.Until(first.Until()), ownTime-renewInterval-time.Millisecond)
 
 			ended := time.Now()
 			c.end(l, first)
@@ -131,7 +131,7 @@ func TestTheNextManagerLeadsWhenTheFirstIsGone(t *testing.T) {
 				assert.True(t, isLost(first), "it ended before")
 				assert.False(t, first.Until().After(time.Now()))
 				require.ErrorContains(t, put(t, first, "key", "late"), "store lost")
-				l.set(func() { l.cut = false }) // Close is heard
+				l.set(func() { l.cut = false }) // Close is answered
 			}
 			require.NoError(t, first.Close())
 			require.NoError(t, put(t, s, "key", "next"))
@@ -140,7 +140,7 @@ func TestTheNextManagerLeadsWhenTheFirstIsGone(t *testing.T) {
 	}
 }
 
-func TestWhoIsInAHurryDoesNotWait(t *testing.T) {
+func TestOpenNowDoesNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		etcd := newFakeEtcd()
 		s := lead(t, &link{fakeEtcd: etcd}, "m1")
@@ -175,7 +175,7 @@ func TestWaitingEndsWithItsContext(t *testing.T) {
 }
 
 // Whatever write is lost, or its answer, or arrives when nobody expects it any more: callers and the next manager notice nothing.
-func TestALostAnswerCostsNothing(t *testing.T) {
+func TestAWriteSurvivesALostAnswer(t *testing.T) {
 	for _, f := range []fate{unheard, unsaid, belated} {
 		for lost, hit := 1, true; hit; lost++ {
 			synctest.Test(t, func(t *testing.T) {
@@ -251,7 +251,7 @@ func TestAManagerThatWakesUpWritesNothing(t *testing.T) {
 	}
 }
 
-func TestAManagerWhoseEtcdWasChangedEnds(t *testing.T) {
+func TestAChangeToEtcdFromOutsideLosesTheStore(t *testing.T) {
 	for what, c := range map[string]struct {
 		change  func(values, older map[string]string)
 		because string
@@ -277,19 +277,19 @@ func TestAManagerWhoseEtcdWasChangedEnds(t *testing.T) {
 	}
 }
 
-func TestAManagerWithoutItsLeaseEnds(t *testing.T) {
+func TestALostLeaseLosesTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		etcd := newFakeEtcd()
 		s := lead(t, &link{fakeEtcd: etcd}, "m1")
 		etcd.edit(func() { etcd.revoke(1) })
-		actortest.Elapse(renewal)
+		actortest.Elapse(renewInterval)
 		require.True(t, isLost(s))
 		require.ErrorIs(t, s.Err(), rpctypes.ErrLeaseNotFound)
 		require.NoError(t, s.Close())
 	})
 }
 
-func TestAFullEtcdCostsTheWriteAndNothingElse(t *testing.T) {
+func TestAFullEtcdFailsOnlyTheWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		etcd := newFakeEtcd()
 		l := &link{fakeEtcd: etcd}
@@ -409,13 +409,13 @@ func TestAStoreThatCannotBeLoadedNowIsTriedAgain(t *testing.T) {
 }
 
 // An etcd that renews leases and writes nothing isn't waited for either.
-func TestAWriteThatIsNeverAnsweredEndsTheManager(t *testing.T) {
+func TestAWriteThatIsNeverAnsweredLosesTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &link{fakeEtcd: newFakeEtcd(), fate: func(write int) fate { return min(fate(write-1), unheard) }}
 		s := lead(t, l, "m1")
 		began := time.Now()
 		require.ErrorIs(t, put(t, s, "key", "1"), context.DeadlineExceeded)
-		assert.Less(t, time.Since(began), workTime+callTime)
+		assert.Less(t, time.Since(began), requestTimeout+callTimeout)
 		assert.True(t, isLost(s))
 		require.NoError(t, s.Close())
 	})
@@ -442,7 +442,7 @@ func TestLargeValuesAndManyAreKept(t *testing.T) {
 	})
 }
 
-func TestWhatCannotBeReadIsToldAndGivenBack(t *testing.T) {
+func TestACorruptStoreIsReportedAndItsLeaseReleased(t *testing.T) {
 	for key, value := range map[string]string{
 		"head":          "x",
 		"entries/none":  "",
@@ -464,7 +464,7 @@ func TestWhatCannotBeReadIsToldAndGivenBack(t *testing.T) {
 	}
 }
 
-func TestWhatIsTooLargeIsToldApart(t *testing.T) {
+func TestATooLargeValueHasItsOwnError(t *testing.T) {
 	require.ErrorIs(t, refusal(rpctypes.ErrRequestTooLarge), store.ErrTooLarge)
 	require.ErrorIs(t, refusal(status.Error(codes.ResourceExhausted, "larger than max")), store.ErrTooLarge)
 	require.NotErrorIs(t, refusal(rpctypes.ErrNoSpace), store.ErrTooLarge)
@@ -472,11 +472,11 @@ func TestWhatIsTooLargeIsToldApart(t *testing.T) {
 	require.NoError(t, refusal(context.DeadlineExceeded))
 }
 
-func TestSomeErrorsNoWaitingMends(t *testing.T) {
+func TestPermanentErrorsEndTheWait(t *testing.T) {
 	for _, err := range []error{rpctypes.ErrAuthFailed, rpctypes.ErrUserEmpty, rpctypes.ErrPermissionDenied} {
-		assert.True(t, hopeless(err))
+		assert.True(t, isPermanent(err))
 	}
-	assert.False(t, hopeless(errors.Join(rpctypes.ErrNoSpace, context.DeadlineExceeded)))
+	assert.False(t, isPermanent(errors.Join(rpctypes.ErrNoSpace, context.DeadlineExceeded)))
 	_, err := Open(t.Context(), Options{})
 	require.ErrorContains(t, err, "no available endpoints")
 }
@@ -505,7 +505,7 @@ func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
 }
 
 // The file has etcd's keys and values as the release wrote them.
-func TestWhatAReleaseStoredIsRead(t *testing.T) {
+func TestDataOfAnEarlierReleaseIsRead(t *testing.T) {
 	text, err := os.ReadFile("testdata/d72830a.json")
 	require.NoError(t, err)
 	var stored map[string][]byte
@@ -519,7 +519,7 @@ func TestWhatAReleaseStoredIsRead(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestTheLeaderKnowsItsStandbysAndAFitOneFollows(t *testing.T) {
+func TestTheLeaderListsItsStandbysAndAFitOneSucceedsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		etcd := newFakeEtcd()
 		s := lead(t, &link{fakeEtcd: etcd}, "m1")
@@ -531,7 +531,7 @@ func TestTheLeaderKnowsItsStandbysAndAFitOneFollows(t *testing.T) {
 			return all
 		}
 		unfit := start(t, &link{fakeEtcd: etcd}, "m2", false, fitness(errors.New("expired")))
-		actortest.Elapse(lookTime / 2) // so it is the first to notice that the leader has gone
+		actortest.Elapse(pollInterval / 2) // so it is the first to notice that the leader has gone
 		l := &link{fakeEtcd: etcd}
 		fit := start(t, l, "m3", false, fitness(nil))
 		both := []Standby{{Name: "m2", Unfit: "expired"}, {Name: "m3"}}

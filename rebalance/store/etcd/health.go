@@ -73,7 +73,7 @@ func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
 		}
 		return list.GetHeader(), err
 	})
-	if err != nil || c.stranger(m, cluster) != nil {
+	if err != nil || c.checkCluster(m, cluster) != nil {
 		return nil
 	}
 	slices.Sort(urls)
@@ -83,7 +83,7 @@ func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
 func (c *client) examine(ctx context.Context, m *member) Member {
 	is := Member{Endpoint: m.endpoint}
 	cluster, err := m.identify(ctx)
-	if is.Err = cmp.Or(err, c.stranger(m, cluster)); is.Err != nil {
+	if is.Err = cmp.Or(err, c.checkCluster(m, cluster)); is.Err != nil {
 		return is
 	}
 	_, err = m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
@@ -114,10 +114,11 @@ func (m *member) tryWrite(ctx context.Context) error {
 	return err
 }
 
-// stranger returns an error if a member's answer came from another etcd cluster than the agreed one.
-func (c *client) stranger(m *member, cluster uint64) error {
+// checkCluster returns an error if a member's answer came from another etcd cluster than the agreed one.
+func (c *client) checkCluster(m *member, cluster uint64) error {
 	if agreed := c.cluster.Load(); cluster != agreed {
-		return fmt.Errorf("%s belongs to etcd cluster %x, but the other members belong to %x: it may have been wiped and restarted as a new cluster", m.endpoint, cluster, agreed)
+		return fmt.Errorf("%s belongs to etcd cluster %x, but the other members belong to %x: it may have been wiped and restarted as a new cluster",
+			m.endpoint, cluster, agreed)
 	}
 	return nil
 }
@@ -131,7 +132,7 @@ func (c *client) Agree(ctx context.Context) error {
 		err      error
 	}
 	votes := map[uint64]int{}
-	var heard []string
+	var answered []string
 	var failure error
 	var last uint64
 	for v := range each(ctx, c, func(ctx context.Context, m *member) vote {
@@ -142,20 +143,21 @@ func (c *client) Agree(ctx context.Context) error {
 			failure = cmp.Or(failure, v.err)
 			continue
 		}
-		last, heard = v.cluster, append(heard, fmt.Sprintf("%s belongs to %x", v.endpoint, v.cluster))
+		last, answered = v.cluster, append(answered, fmt.Sprintf("%s belongs to %x", v.endpoint, v.cluster))
 		if votes[last]++; 2*votes[last] > len(c.members) {
 			c.cluster.Store(last)
 			return nil
 		}
 	}
 	switch {
-	case len(heard) == 0:
+	case len(answered) == 0:
 		return cmp.Or(failure, ctx.Err())
 	case len(votes) == 1 && len(c.members) > 1 && c.cluster.Load() != 0 && c.cluster.Load() != last:
-		return fmt.Errorf("etcd cluster %x does not answer, and the endpoints that do answer belong to a different cluster and are not a majority: %s", c.cluster.Load(), strings.Join(heard, ", "))
+		return fmt.Errorf("etcd cluster %x does not answer, and the endpoints that do answer belong to a different cluster and are not a majority: %s",
+			c.cluster.Load(), strings.Join(answered, ", "))
 	case len(votes) > 1:
-		slices.Sort(heard)
-		return fmt.Errorf("the endpoints belong to different etcd clusters: %s", strings.Join(heard, ", "))
+		slices.Sort(answered)
+		return fmt.Errorf("the endpoints belong to different etcd clusters: %s", strings.Join(answered, ", "))
 	}
 	c.cluster.Store(last)
 	return nil

@@ -16,19 +16,19 @@ import (
 const (
 	// leaseTime is how long etcd waits for a renewal. We give the lease up earlier, after ownTime. etcd counts from when a renewal arrives, and we count
 	// from when it was sent.
-	leaseTime = 5 * time.Second
-	ownTime   = 4 * time.Second
-	renewal   = time.Second
-	// workTime is how long etcd may fail other requests, while still renewing the lease, before we give the lease up.
-	workTime = 10 * time.Second
-	// callTime is the timeout of a call. After a timeout, the client tries the next endpoint.
-	callTime = time.Second
-	// pause is the delay before a failed call is retried.
-	pause = 100 * time.Millisecond
+	leaseTime     = 5 * time.Second
+	ownTime       = 4 * time.Second
+	renewInterval = time.Second
+	// requestTimeout is how long etcd may fail other requests, while still renewing the lease, before we give the lease up.
+	requestTimeout = 10 * time.Second
+	// callTimeout is the timeout of a call. After a timeout, the client tries the next endpoint.
+	callTimeout = time.Second
+	// retryDelay is the delay before a failed call is retried.
+	retryDelay = 100 * time.Millisecond
 )
 
-// errStoodStill explains a lease that has expired although no call failed.
-var errStoodStill = errors.New("this process or its machine was paused for too long")
+// errPaused explains a lease that has expired although no call failed.
+var errPaused = errors.New("this process or its machine was paused for too long")
 
 // lease is our term as the leader. It is renewed until it is lost or closed.
 type lease struct {
@@ -44,7 +44,7 @@ type lease struct {
 	running sync.WaitGroup
 
 	mu  sync.Mutex
-	end time.Time // on the wakeful clock
+	end time.Time // in boot time, which keeps running while the machine is suspended
 	err error
 }
 
@@ -59,7 +59,7 @@ func newLease(c calls, id int64, leader string, sent time.Time) *lease {
 func (l *lease) keep() {
 	for {
 		var sent time.Time
-		err := l.persist(func(ctx context.Context) (bool, error) {
+		err := l.retry(func(ctx context.Context) (bool, error) {
 			sent = timing.BootTime()
 			err := l.calls.KeepAliveOnce(ctx, l.id)
 			if errors.Is(err, rpctypes.ErrLeaseNotFound) {
@@ -71,34 +71,34 @@ func (l *lease) keep() {
 			return
 		}
 		l.extend(sent)
-		if !sleep(l.ctx, renewal-timing.BootTime().Sub(sent)) {
+		if !timing.Sleep(l.ctx, renewInterval-timing.BootTime().Sub(sent)) {
 			return
 		}
 	}
 }
 
-// persist calls f until it reports that it is done. If our deadline for the lease passes first, or workTime does, the lease is lost.
-func (l *lease) persist(f func(ctx context.Context) (done bool, err error)) error {
-	limit := timing.BootTime().Add(workTime)
+// retry calls f until it reports that it is done. If our deadline for the lease passes first, or requestTimeout does, the lease is lost.
+func (l *lease) retry(f func(ctx context.Context) (done bool, err error)) error {
+	limit := timing.BootTime().Add(requestTimeout)
 	left := func() time.Duration {
 		now := timing.BootTime()
 		return min(l.ends().Sub(now), limit.Sub(now))
 	}
-	for last := errStoodStill; ; {
+	for last := errPaused; ; {
 		if err := l.Err(); err != nil {
 			return err
 		}
 		if left() <= 0 {
 			return l.lose(last)
 		}
-		ctx, cancel := context.WithTimeout(l.ctx, min(left(), callTime))
+		ctx, cancel := context.WithTimeout(l.ctx, min(left(), callTimeout))
 		done, err := f(ctx)
 		cancel()
 		if done {
 			return err
 		}
 		last = err
-		if !sleep(l.ctx, min(pause, left())) {
+		if !timing.Sleep(l.ctx, min(retryDelay, left())) {
 			return cmp.Or(l.Err(), l.ctx.Err())
 		}
 	}
@@ -149,17 +149,7 @@ func (l *lease) Until() time.Time { return time.Now().Add(l.ends().Sub(timing.Bo
 func (l *lease) close() {
 	l.cancel()
 	l.running.Wait()
-	ctx, cancel := context.WithTimeout(context.Background(), callTime)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	_ = l.calls.Revoke(ctx, l.id)
-}
-
-// sleep waits for d, and returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

@@ -51,15 +51,15 @@ func (m *member) connect() (*clientv3.Client, error) {
 	}
 	m.client, err = clientv3.New(clientv3.Config{ // with a password it logs in first, and fails if nobody answers
 		Endpoints: []string{m.endpoint}, TLS: encryption, Username: m.options.User, Password: password, Context: m.life,
-		DialTimeout: callTime, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTime,
+		DialTimeout: callTimeout, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: callTimeout,
 		MaxUnaryRetries: 2, // the second try is for refreshing the auth token; we do all other retries ourselves
 		Logger:          zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(resolve.System.ForGRPC(m.endpoint)),
 			// By default, the client's reconnect backoff would grow to two minutes during a long outage.
 			grpc.WithConnectParams(grpc.ConnectParams{
-				Backoff:           backoff.Config{BaseDelay: pause, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTime},
-				MinConnectTimeout: callTime,
+				Backoff:           backoff.Config{BaseDelay: retryDelay, Multiplier: 1.6, Jitter: 0.2, MaxDelay: callTimeout},
+				MinConnectTimeout: callTimeout,
 			}),
 			// Without a connection, fail with the cause instead of a timeout.
 			grpc.WithChainUnaryInterceptor(func(

@@ -21,14 +21,14 @@ type Standby struct {
 const (
 	// maxStandbys bounds the answer of [Store.Standbys].
 	maxStandbys = 32
-	// courtesy is how long an unfit standby lets the others go first.
-	courtesy = 3 * time.Second
+	// unfitDelay is how long an unfit standby lets the others go first.
+	unfitDelay = 3 * time.Second
 )
 
 // Standbys lists the managers that are waiting for this store and have set [Options.Fitness]. A standby that has died stays in the list for another 5
 // s.
 func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
-	err = within(ctx, func(ctx context.Context) error {
+	err = withTimeout(ctx, func(ctx context.Context) error {
 		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)
 		for _, one := range found {
 			var standby Standby
@@ -43,9 +43,9 @@ func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 
 // announcement is a standby's key in etcd.
 type announcement struct {
-	key   string
-	lease int64
-	said  *Standby // nil until it is stored in etcd
+	key    string
+	lease  int64
+	stored *Standby // nil until it is stored in etcd
 }
 
 // announce tells the leader about this standby.
@@ -54,7 +54,7 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 	if unfit != nil {
 		is.Unfit = unfit.Error()
 	}
-	return within(ctx, func(ctx context.Context) (err error) {
+	return withTimeout(ctx, func(ctx context.Context) (err error) {
 		if a.lease != 0 {
 			if err = w.calls.KeepAliveOnce(ctx, a.lease); errors.Is(err, rpctypes.ErrLeaseNotFound) {
 				a.lease = 0
@@ -64,12 +64,12 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 			*a = announcement{key: w.Prefix + standbysKey + rand.Text()}
 			a.lease, err = w.calls.Grant(ctx, leaseTime)
 		}
-		if err != nil || a.said != nil && *a.said == is {
+		if err != nil || a.stored != nil && *a.stored == is {
 			return err
 		}
 		value, _ := json.Marshal(is) // encoding strings can't fail
 		if _, _, err = w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err == nil {
-			a.said = &is
+			a.stored = &is
 		}
 		return err
 	})
@@ -79,6 +79,6 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 func (w *waiter) withdraw(ctx context.Context) {
 	if lease := w.announcement.lease; lease != 0 {
 		w.announcement = announcement{}
-		_ = within(context.WithoutCancel(ctx), func(ctx context.Context) error { return w.calls.Revoke(ctx, lease) })
+		_ = withTimeout(context.WithoutCancel(ctx), func(ctx context.Context) error { return w.calls.Revoke(ctx, lease) })
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// patience limits every wait; a working store never gets near it.
-const patience = 10 * time.Second
+// timeout limits every wait; a working store never gets near it.
+const timeout = 10 * time.Second
 
 // Run tests the stores returned by open. Each call of open must return an empty store, which is closed when the test ends.
 func Run(t *testing.T, open func(t *testing.T) store.Store) {
@@ -196,7 +196,7 @@ func next(t *testing.T, changes <-chan store.Change) store.Change {
 	case change, open := <-changes:
 		require.True(t, open, "the watch has ended")
 		return change
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.Fail(t, "no change came")
 		return store.Change{}
 	}
@@ -205,7 +205,7 @@ func next(t *testing.T, changes <-chan store.Change) store.Change {
 // ended waits until a watch has ended.
 func ended(t *testing.T, changes <-chan store.Change) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(timeout)
 	for {
 		select {
 		case _, open := <-changes:

@@ -34,7 +34,7 @@ func TestACommitDoesNotDecodeTheWholeMap(t *testing.T) {
 }
 
 // Another manager, or a store that was changed by hand, always counts.
-func TestWhatIsInTheStoreCounts(t *testing.T) {
+func TestTheCacheNeverHidesAChangeInTheStore(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	created(t, buckets)
 	other, err := store.NewBuckets(t.Context(), memory)

@@ -1,0 +1,88 @@
+package store
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// The schema versions of a whole store. Using a feature raises the version, which locks out programs that would mishandle the feature.
+const (
+	// renewedFormat is the schema version of a store with a later generation. Programs that only support the first version would
+	// publish outdated maps from it.
+	renewedFormat = 2
+	// erasuresFormat is the schema version of a store that has had an erasure. Older programs would not carry it out.
+	erasuresFormat = 3
+	// agentsFormat is the schema version of a store whose nodes have had agents. Older programs would replicate into these nodes too.
+	agentsFormat = 4
+	// autoFailoverFormat is the schema version of a store in which automatic failover has been on. Older programs would only watch, and
+	// would drop the count.
+	autoFailoverFormat = 5
+	// fullEvictionFormat is the schema version of a store that has had a bucket with full eviction. Older programs would create the bucket
+	// with value eviction on engines that restart.
+	fullEvictionFormat = autoFailoverFormat
+	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket. Older programs would create a Couchstore bucket
+	// on engines that restart.
+	bucketKindsFormat = 6
+)
+
+// supported reports whether a store's format is known. The later ones only add to the first.
+func supported(format uint64) bool { return format >= SchemaVersion && format <= bucketKindsFormat }
+
+// RequireAutoFailover prevents programs that don't support automatic failover from opening the store.
+func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
+	return raiseCounter(ctx, b.store, schemaKey, autoFailoverFormat)
+}
+
+// RequireFullEviction prevents programs that don't support buckets with full eviction from opening the store.
+func (b *Buckets) RequireFullEviction(ctx context.Context) error {
+	return raiseCounter(ctx, b.store, schemaKey, fullEvictionFormat)
+}
+
+// RequireBucketKinds prevents programs that only support persistent Couchstore buckets from opening the store.
+func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
+	return raiseCounter(ctx, b.store, schemaKey, bucketKindsFormat)
+}
+
+// errUnfinished means that the store has entries, but no schema, which [Restore] writes last.
+var errUnfinished = errors.New("a restore was interrupted: run the restore again")
+
+func checkSchema(ctx context.Context, s Store) error {
+	found, err := readCounter(ctx, s, schemaKey)
+	switch {
+	case err != nil:
+		return err
+	case found.revision == 0:
+		entries, err := s.List(ctx, "")
+		hasSchema := slices.ContainsFunc(entries, func(e Entry) bool { return e.Key == schemaKey })
+		if err == nil && len(entries) > 0 && !hasSchema {
+			err = &CorruptError{Key: schemaKey, Err: errUnfinished}
+		}
+		if err != nil {
+			return err
+		}
+		err = writeCounter(ctx, s, schemaKey, SchemaVersion, 0)
+		if errors.Is(err, ErrConflict) {
+			return checkSchema(ctx, s) // another manager wrote the schema first
+		}
+		return err
+	case !supported(found.value):
+		return &SchemaError{Key: schemaKey, Found: int(min(found.value, 1<<30))}
+	}
+	return nil
+}
+
+// SchemaError means that a document, or a whole store, has a version that this program does not support.
+type SchemaError struct {
+	Key   string
+	Found int
+}
+
+func (e *SchemaError) Error() string {
+	supported := fmt.Sprint(SchemaVersion)
+	if e.Key == schemaKey { // the schema of the whole store
+		supported = fmt.Sprintf("%d to %d", SchemaVersion, bucketKindsFormat)
+	}
+	return fmt.Sprintf("store: %q has schema version %d, this program supports %s", e.Key, e.Found, supported)
+}
