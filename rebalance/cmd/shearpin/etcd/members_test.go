@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -55,7 +56,8 @@ func wipeMember(t *testing.T, s size, runs int) map[string]any {
 	wiped := c.Members()[0]
 	wiped.Kill()
 	require.NoError(t, os.RemoveAll(filepath.Join(c.Dir(), wiped.Name)))
-	wiped.Isolate()
+	arg := func(flag string) *string { return &wiped.Args[slices.Index(wiped.Args, flag)+1] }
+	*arg("--initial-cluster") = *arg("--name") + "=" + *arg("--listen-peer-urls")
 	require.NoError(t, c.StartMembers(c.ctx, wiped))
 	var said string
 	for range runs {

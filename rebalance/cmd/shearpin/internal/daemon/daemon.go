@@ -61,13 +61,13 @@ func (c *Config) Check(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
-	said, err := exec.CommandContext(ctx, c.Command, "-h").CombinedOutput() //nolint:gosec // the operator has named it
-	found := versionLine.FindSubmatch(said)
+	output, err := exec.CommandContext(ctx, c.Command, "-h").CombinedOutput() //nolint:gosec // the operator has named it
+	found := versionLine.FindSubmatch(output)
 	switch {
 	case found == nil && err != nil:
-		return fmt.Errorf("%s does not run: %w: %.200q", c.Command, err, said)
+		return fmt.Errorf("%s does not run: %w: %.200q", c.Command, err, output)
 	case found == nil:
-		return fmt.Errorf("%s is not a KV engine binary: with -h it prints %.60q", c.Command, said)
+		return fmt.Errorf("%s is not a KV engine binary: with -h it prints %.60q", c.Command, output)
 	}
 	major, _ := strconv.Atoi(string(found[1])) // a number that overflows counts as new enough
 	minor, _ := strconv.Atoi(string(found[2]))
@@ -107,7 +107,7 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	return running, nil
 }
 
-// recordCgroup tells the agent whose memory limit applies to the engine. Without the file, the agent reports the memory of the whole machine,
+// recordCgroup records the engine's cgroup, from which the agent reads its memory limit. Without the file, the agent reports the memory of the whole machine,
 // so a failure, as on a full disk or without cgroups, is no reason not to start.
 func (c *Config) recordCgroup() {
 	if own, err := os.ReadFile("/proc/self/cgroup"); err == nil {

@@ -49,8 +49,8 @@ func (c *Config) RunEmbedded(ctx context.Context, name string, log *slog.Logger)
 	return node.Close()
 }
 
-// merged accepts connections from two listeners.
-type merged struct {
+// mergedListener accepts connections from two listeners.
+type mergedListener struct {
 	net.Listener
 	second   net.Listener
 	accepted chan acceptance
@@ -69,13 +69,13 @@ func alsoListen(ctx context.Context, first net.Listener, addr string) (net.Liste
 	if err != nil {
 		return nil, errors.Join(err, first.Close())
 	}
-	m := &merged{Listener: first, second: second, accepted: make(chan acceptance), closed: make(chan struct{})}
+	m := &mergedListener{Listener: first, second: second, accepted: make(chan acceptance), closed: make(chan struct{})}
 	m.working.Go(func() { m.forward(first) })
 	m.working.Go(func() { m.forward(second) })
 	return m, nil
 }
 
-func (m *merged) forward(from net.Listener) {
+func (m *mergedListener) forward(from net.Listener) {
 	for {
 		conn, err := from.Accept()
 		select {
@@ -89,7 +89,7 @@ func (m *merged) forward(from net.Listener) {
 	}
 }
 
-func (m *merged) Accept() (net.Conn, error) {
+func (m *mergedListener) Accept() (net.Conn, error) {
 	select {
 	case next := <-m.accepted:
 		return next.conn, next.err
@@ -98,7 +98,7 @@ func (m *merged) Accept() (net.Conn, error) {
 	}
 }
 
-func (m *merged) Close() error {
+func (m *mergedListener) Close() error {
 	close(m.closed)
 	defer m.working.Wait()
 	return errors.Join(m.Listener.Close(), m.second.Close())

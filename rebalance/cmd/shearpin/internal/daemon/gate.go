@@ -79,7 +79,7 @@ func (g gate) restrict(entry any) {
 
 // AfterAdmission implements AgentConfig.AfterAdmission. If it fails, Run tries again and reports why.
 func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
-	_ = k.inTurn(ctx, func(ctx context.Context) error {
+	_ = k.locked(ctx, func(ctx context.Context) error {
 		if !k.usersKnown { // a new connection: the keeper may lack its own privileges
 			if err := k.refresh(ctx); err != nil {
 				return err
@@ -94,7 +94,7 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	if k.client == nil {
 		return nil
 	}
-	if k.gate == nil { // it is read after connecting and before asking, so any answer comes from the start that it names
+	if k.gate == nil { // read it between connecting and querying, so that the answers come from the engine start that it names
 		k.gate = new(k.config.Load().readGate())
 	}
 	present, err := k.client.Buckets(ctx)
@@ -137,7 +137,7 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 // noBucket deselects the bucket, whose deletion would close the connection.
 const noBucket = "@no bucket@"
 
-// admitted reports whether a bucket admits clients, or has no documents on this engine, which then only tells clients the map.
+// admitted reports whether a bucket admits clients. So does a config-only bucket, which has no documents and only serves the map.
 func (k *Keeper) admitted(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {

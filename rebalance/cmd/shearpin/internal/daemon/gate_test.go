@@ -72,7 +72,7 @@ func (g *gated) restartEngine() {
 
 func (g *gated) restartAgent() {
 	g.keeper = NewKeeper(g.Config)
-	g.t.Cleanup(g.keeper.hangUp)
+	g.t.Cleanup(g.keeper.disconnect)
 }
 
 func (g *gated) addUser(name string, role cluster.Role) {
@@ -110,7 +110,7 @@ func (g *gated) admit(bucket string) {
 
 // check is one round of Run.
 func (g *gated) check() {
-	require.NoError(g.t, g.keeper.inTurn(g.t.Context(), func(ctx context.Context) error {
+	require.NoError(g.t, g.keeper.locked(g.t.Context(), func(ctx context.Context) error {
 		_, err := g.keeper.update(ctx)
 		require.NoError(g.t, err)
 		return g.keeper.openBuckets(ctx)
@@ -192,7 +192,7 @@ func TestBucketsThatAnOlderAgentHasOpenedStayOpen(t *testing.T) {
 }
 
 // The engine dies after it has said that a bucket is admitted, and its next start has written the files before the agent does.
-func TestAnAdmissionOpensNoLaterStart(t *testing.T) {
+func TestAnAdmissionBeforeARestartOpensNoBucketAfterIt(t *testing.T) {
 	g := startGated(t)
 	g.check()
 	g.prepareStart()

@@ -47,8 +47,8 @@ type Keeper struct {
 	// refusal is why the agent has not applied its latest configuration, or nil.
 	refusal atomic.Pointer[string]
 
-	// turn guards the other fields.
-	turn chan struct{}
+	// lock is a semaphore that guards the fields below it. Unlike a mutex, it can be waited for with a context.
+	lock chan struct{}
 	// users is the last content for usersFile that a manager has sent, or nil.
 	users  []byte
 	client *kv.Client
@@ -56,13 +56,13 @@ type Keeper struct {
 	// content of users.
 	applied    [sha256.Size]byte
 	usersKnown bool
-	// gate is the one that the daemon uses; nil until it has been read on this connection.
+	// gate is the gate that the daemon has loaded; nil until it has been read on this connection.
 	gate *gate
 }
 
 // NewKeeper returns a keeper for a daemon.
 func NewKeeper(config *Config) *Keeper {
-	k := &Keeper{turn: make(chan struct{}, 1)}
+	k := &Keeper{lock: make(chan struct{}, 1)}
 	k.config.Store(config)
 	return k
 }
@@ -99,16 +99,16 @@ func (k *Keeper) publish(failure, last string, log *slog.Logger) string {
 // never gives up, and logs each problem once.
 func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	defer func() {
-		k.turn <- struct{}{}
-		k.hangUp()
-		<-k.turn
+		k.lock <- struct{}{}
+		k.disconnect()
+		<-k.lock
 	}()
 	var logsChecked time.Time
 	published := "unknown" // an earlier agent may have left a problem in the file
 	for problem := ""; ctx.Err() == nil; {
 		var lost <-chan struct{}
 		interval := retryInterval
-		err := k.inTurn(ctx, func(ctx context.Context) error {
+		err := k.locked(ctx, func(ctx context.Context) error {
 			updated, err := k.update(ctx)
 			if updated {
 				log.Info("daemon_updated")
@@ -151,7 +151,7 @@ func (k *Keeper) SetUsers(ctx context.Context, hashes, privileges []byte) error 
 	if err != nil {
 		return err
 	}
-	return k.inTurn(ctx, func(ctx context.Context) error {
+	return k.locked(ctx, func(ctx context.Context) error {
 		if k.usersKnown && bytes.Equal(text, k.users) {
 			return nil
 		}
@@ -160,17 +160,18 @@ func (k *Keeper) SetUsers(ctx context.Context, hashes, privileges []byte) error 
 	})
 }
 
-func (k *Keeper) inTurn(ctx context.Context, do func(context.Context) error) error {
+// locked calls do with the lock held and a timeout, after dropping a broken connection.
+func (k *Keeper) locked(ctx context.Context, do func(context.Context) error) error {
 	select {
-	case k.turn <- struct{}{}:
-		defer func() { <-k.turn }()
+	case k.lock <- struct{}{}:
+		defer func() { <-k.lock }()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
 	if k.client != nil {
 		select {
 		case <-k.client.Done():
-			k.hangUp()
+			k.disconnect()
 		default:
 		}
 	}
@@ -179,7 +180,7 @@ func (k *Keeper) inTurn(ctx context.Context, do func(context.Context) error) err
 	return do(ctx)
 }
 
-func (k *Keeper) hangUp() {
+func (k *Keeper) disconnect() {
 	if k.client != nil {
 		_ = k.client.Close() // it may be broken already
 	}
@@ -303,7 +304,7 @@ func (k *Keeper) send(ctx context.Context, subject string, request mcbp.Packet) 
 	}
 	answer, err := k.client.Do(ctx, &request)
 	if err != nil {
-		k.hangUp()
+		k.disconnect()
 		return err
 	}
 	if answer.Status() != mcbp.StatusSuccess {

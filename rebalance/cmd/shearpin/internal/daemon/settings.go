@@ -161,7 +161,7 @@ func SplitAddr(addr string) (host string, port uint64, err error) {
 	return host, port, nil
 }
 
-// port describes a port that must be free. By default, the daemon would start without one that is taken.
+// port returns the settings for one port, and marks it as required. By default, the daemon would start without a port that is taken.
 func port(ctx context.Context, tag, addr string, encrypted, system bool) (object, error) {
 	host, number, err := SplitAddr(addr)
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"iter"
 	"log/slog"
 	"time"
 
@@ -13,12 +14,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 const bucket = "demo"
 
-// closeLimit bounds the clean-up of a run that was told to end: stopping the rebalance, closing the cluster.
-const closeLimit = 15 * time.Second
+// closeTimeout bounds the clean-up of a cancelled run: stopping the rebalance, closing the cluster.
+const closeTimeout = 15 * time.Second
 
 // Demo is one run. Create it with [New] and call Run once; if Run keeps the cluster running, call Held and then Close. Calls must not overlap.
 type Demo struct {
@@ -30,8 +32,8 @@ type Demo struct {
 	plan        *fault.Plan // nil without a fault
 	site        site
 	// up means that the manager has been started.
-	up   bool
-	news *logReader
+	up       bool
+	eventLog *logReader
 	// armed is when the fault was armed.
 	armed   time.Time
 	corpus  *workload.Corpus
@@ -58,7 +60,7 @@ func New(opts Options, log *slog.Logger, report Reporter) *Demo {
 		d.plan = fault.New(fault.Options{Kind: kind, VB: opts.FaultVB, Log: d.log})
 	}
 	if opts.Agents {
-		d.site = &separate{opts: opts, credentials: d.credentials, plan: d.plan, trace: d.log}
+		d.site = &multiProcess{opts: opts, credentials: d.credentials, plan: d.plan, trace: d.log}
 	} else {
 		d.site = &embedded{opts: opts, credentials: d.credentials, plan: d.plan, log: d.log}
 	}
@@ -79,7 +81,7 @@ func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	}
 	seen.janitorRuns = d.site.janitorRuns(ctx)
 	if !hold || !d.up || ctx.Err() != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
 		if err := d.Close(ctx); err != nil && seen.err == nil {
 			seen.err = fmt.Errorf("close: %w", err)
@@ -123,7 +125,7 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 			return err
 		}
 	}
-	if s, ok := d.site.(*separate); ok && d.opts.Managers > 1 {
+	if s, ok := d.site.(*multiProcess); ok && d.opts.Managers > 1 {
 		if err := d.startEtcd(ctx, s.processes); err != nil {
 			return err
 		}
@@ -134,8 +136,8 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	}
 	d.up = true
 	d.showPage()
-	d.news = readLog(ctx, d.site.events)
-	defer d.watched(ctx, seen)
+	d.eventLog = readLog(ctx, d.site.events)
+	defer d.recordEventLog(ctx, seen)
 	if err := d.site.createBucket(ctx, rebalance.BucketConfig{
 		Name: bucket, VBuckets: d.opts.VBuckets, Replicas: d.opts.Replicas, QuotaBytes: d.opts.quota(),
 	}); err != nil {
@@ -151,10 +153,10 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 		return err
 	}
 
-	if err := d.disturbed(ctx, seen); err != nil {
+	if err := d.rebalanceUnderLoad(ctx, seen); err != nil {
 		return err
 	}
-	if s, ok := d.site.(*separate); ok && d.opts.Fault == KillNode {
+	if s, ok := d.site.(*multiProcess); ok && d.opts.Fault == KillNode {
 		if err := d.killNode(ctx, seen, s); err != nil {
 			return err
 		}
@@ -164,13 +166,13 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 
 // showPage prints the link to the page of the manager that leads, if it has one.
 func (d *Demo) showPage() {
-	if s, ok := d.site.(*separate); ok && s.manager.Page != "" {
+	if s, ok := d.site.(*multiProcess); ok && s.manager.Page != "" {
 		d.report.Step("watch it at " + s.manager.Page)
 	}
 }
 
-// disturbed is the part of the run during which the writers write.
-func (d *Demo) disturbed(ctx context.Context, seen *observations) error {
+// rebalanceUnderLoad adds the new nodes and rebalances, while the writers keep writing.
+func (d *Demo) rebalanceUnderLoad(ctx context.Context, seen *observations) error {
 	writers := workload.StartWriters(ctx, d.clients[:d.opts.Writers], d.corpus, d.opts.Seed)
 	defer func() { seen.writers = writers.Stop() }()
 
@@ -191,17 +193,17 @@ func (d *Demo) disturbed(ctx context.Context, seen *observations) error {
 	return nil
 }
 
-// watched records the observations that come from the event log.
-func (d *Demo) watched(ctx context.Context, seen *observations) {
-	d.news.close(ctx)
-	seen.restarts, seen.eventsLost = d.news.restarts, d.news.missed
+// recordEventLog records the observations that come from the event log.
+func (d *Demo) recordEventLog(ctx context.Context, seen *observations) {
+	d.eventLog.close(ctx)
+	seen.restarts, seen.eventsLost = d.eventLog.restarts, d.eventLog.missed
 	if !d.armed.IsZero() {
-		seen.exits = d.news.exitsSince(d.armed)
+		seen.exits = d.eventLog.exitsSince(d.armed)
 	}
 	if seen.fault == nil || seen.reports[0].Outcome != rebalance.Failed {
 		return
 	}
-	if from, known := noticed(seen.fault, seen.exits); known {
+	if from, known := noticeableAt(seen.fault, seen.exits); known {
 		abort := seen.reported.Sub(from)
 		seen.abort = &abort
 	}
@@ -232,54 +234,40 @@ func (d *Demo) Close(ctx context.Context) error {
 	return errors.Join(d.site.close(ctx), d.removeAcked())
 }
 
-// result judges the observations.
-func result(seen *observations, took time.Duration) *Result {
-	r := &Result{
-		Status:             StatusComplete,
-		Failures:           seen.failures(),
-		Rebalances:         []Rebalance{},
-		AckedWrites:        seen.acked,
-		LostWrites:         len(seen.losses),
-		MismatchedReplicas: len(seen.mismatches),
-		ConnectionRestarts: seen.restarts,
-		JanitorRuns:        seen.janitorRuns,
-		Seconds:            Seconds(took),
-		Healing:            seen.healing,
-	}
-	if len(r.Failures) > 0 {
-		r.Status = StatusFailed
-	}
-	if seen.err != nil {
-		text := seen.err.Error()
-		r.Error = &text
-	}
-	for _, report := range seen.reports {
-		r.Rebalances = append(r.Rebalances, Rebalance{
-			Outcome:      string(report.Outcome),
-			MovesPlanned: report.MovesPlanned,
-			Moves:        report.Moves,
-			Seconds:      Seconds(report.Ended.Sub(report.Started)),
-			Cause:        append([]string{}, report.Cause...),
-		})
-	}
-	if seen.replaced != nil {
-		ms := Milliseconds(seen.replaced.gap)
-		r.Fault = &Fault{Kind: seen.opts.Fault, VB: -1, ResumeMS: &ms, TwoActives: len(seen.double)}
-		if seen.opts.Fault == KillLeader {
-			r.Fault.Leaders, r.Fault.LeaderlessMS = seen.replaced.leaders, new(Milliseconds(seen.replaced.leaderless))
-		}
-	}
-	if f := seen.fault; f != nil {
-		r.Fault = &Fault{
-			Kind: seen.opts.Fault, VB: int(f.VB), Producer: f.Producer, Consumer: f.Consumer, TwoActives: len(seen.double),
-		}
-		if f.Kind == lostAgent {
-			r.Fault.VB = -1
-		}
-		if seen.abort != nil {
-			ms := Milliseconds(*seen.abort)
-			r.Fault.AbortMS = &ms
-		}
-	}
-	return r
+// Reporter shows people the progress of the run. Calls do not overlap.
+type Reporter interface {
+	// Step announces what happens next or has just happened.
+	Step(text string)
+	// Begin starts a task of total units. The task before it has ended.
+	Begin(text string, total int) Task
+}
+
+// Task is work that takes long enough for people to want to see progress.
+type Task interface {
+	// Set says how many units are done.
+	Set(done int)
+	// End ends the task, finished or not.
+	End()
+}
+
+// site is the demo's cluster. One implementation runs in this process, the other in separate processes.
+type site interface {
+	// start starts a node; once there is a manager, it adds the node to the cluster.
+	start(ctx context.Context, name string) error
+	// open starts the manager.
+	open(ctx context.Context) error
+	createBucket(ctx context.Context, config rebalance.BucketConfig) error
+	// rebalance returns the report of a rebalance, and when it came. If ctx ends, the rebalance is stopped.
+	rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error)
+	// janitor runs the janitor, and reports whether there was nothing left to do.
+	janitor(ctx context.Context) (clean bool, err error)
+	// janitorRuns is how many times the janitor has run, for whatever reason.
+	janitorRuns(ctx context.Context) int
+	chains(ctx context.Context) (vbmap.Map, error)
+	// nodes returns the nodes started so far.
+	nodes() []workload.Node
+	// events is the event log of the manager.
+	events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error]
+	// close may be called more than once.
+	close(ctx context.Context) error
 }

@@ -65,7 +65,7 @@ func (e *embedded) createBucket(ctx context.Context, config rebalance.BucketConf
 	return e.cluster.CreateBucket(ctx, config)
 }
 
-func (e *embedded) rebalance(ctx context.Context, keep []string, shown func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
+func (e *embedded) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
 	run, err := e.cluster.Rebalance(ctx, rebalance.Request{Keep: keep})
 	if err != nil {
 		return nil, time.Time{}, err
@@ -74,7 +74,7 @@ func (e *embedded) rebalance(ctx context.Context, keep []string, shown func(reba
 	go func() {
 		defer close(over)
 		for progress := range run.Progress() {
-			shown(progress)
+			progressed(progress)
 		}
 	}()
 	report, err := run.Wait(ctx)
@@ -91,7 +91,7 @@ func (e *embedded) rebalance(ctx context.Context, keep []string, shown func(reba
 
 // stop stops a run whose time is up.
 func stop(ctx context.Context, run *rebalance.Run) (*rebalance.Report, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	if err := run.Stop(ctx); err != nil {
 		return nil, fmt.Errorf("stop: %w", err)

@@ -2,6 +2,7 @@ package demo
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"slices"
 	"time"
@@ -26,7 +27,7 @@ type logReader struct {
 	last, missed uint64
 	// restarts is how often consumer connections were restarted.
 	restarts int
-	// ended are the connections that ended other than as planned, and have not started again.
+	// ended has the connections that have ended and have not started again.
 	ended map[string]bool
 	// exits are oldest first.
 	exits []exit
@@ -42,10 +43,10 @@ func readLog(ctx context.Context, events events) *logReader {
 func (l *logReader) follow(ctx context.Context) {
 	ctx, stop := context.WithCancel(context.WithoutCancel(ctx)) // until close
 	l.stop, l.done = stop, make(chan struct{})
-	news := l.events(ctx, l.last, true)
+	eventLog := l.events(ctx, l.last, true)
 	go func() {
 		defer close(l.done)
-		l.read(news)
+		l.read(eventLog)
 	}()
 }
 
@@ -61,13 +62,13 @@ func (l *logReader) next(ctx context.Context) {
 func (l *logReader) close(ctx context.Context) {
 	l.stop()
 	<-l.done
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	l.read(l.events(ctx, l.last, false))
 }
 
-func (l *logReader) read(news iter.Seq2[rebalance.LoggedEvent, error]) {
-	for event, err := range news {
+func (l *logReader) read(eventLog iter.Seq2[rebalance.LoggedEvent, error]) {
+	for event, err := range eventLog {
 		if err != nil {
 			return
 		}
@@ -96,4 +97,18 @@ func (l *logReader) event(e rebalance.LoggedEvent) {
 // exitsSince returns the abnormal exits of connections since the given time.
 func (l *logReader) exitsSince(armed time.Time) []exit {
 	return slices.DeleteFunc(l.exits, func(e exit) bool { return e.at.Before(armed) })
+}
+
+// exit is the abnormal end of a connection process.
+type exit struct {
+	link dcp.Replication
+	// role is [dcp.RoleConsumer] or [dcp.RoleProducer].
+	role string
+	// cause has one text per layer, outermost first.
+	cause []string
+	at    time.Time
+}
+
+func (e exit) String() string {
+	return fmt.Sprintf("%s connection of %s→%s%s", e.role, e.link.Producer, e.link.Consumer, because(e.cause))
 }

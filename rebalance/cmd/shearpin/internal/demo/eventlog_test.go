@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// logged is a log with these events, of which whoever follows it hears the first before it is told to stop.
+// logged is an event log with these events. A follower only gets the first, and then waits until its context ends.
 func logged(all ...rebalance.LoggedEvent) events {
 	return func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
 		return func(yield func(rebalance.LoggedEvent, error) bool) {
@@ -33,7 +33,7 @@ func logged(all ...rebalance.LoggedEvent) events {
 	}
 }
 
-func TestTheEventLogTellsExitsAndRestarts(t *testing.T) {
+func TestExitsAndRestartsAreReadFromTheEventLog(t *testing.T) {
 	began := time.Now()
 	of := func(seq uint64, kind string, cause ...string) rebalance.LoggedEvent {
 		return rebalance.LoggedEvent{
@@ -61,14 +61,14 @@ func TestTheEventLogTellsExitsAndRestarts(t *testing.T) {
 	require.Len(t, exits, 1)
 	assert.Equal(t, "producer connection of n0→n3 because: replication n0→n3/0: producer connection crashed: socket closed", exits[0].String())
 
-	at, known := noticed(&fault.Record{Kind: fault.NoAddResponse, At: began}, exits)
+	at, known := noticeableAt(&fault.Record{Kind: fault.NoAddResponse, At: began}, exits)
 	assert.True(t, known)
 	assert.Equal(t, began.Add(4), at, "an answer is not missed before its time is up")
-	_, known = noticed(&fault.Record{Kind: fault.NoAddResponse, At: began}, nil)
+	_, known = noticeableAt(&fault.Record{Kind: fault.NoAddResponse, At: began}, nil)
 	assert.False(t, known)
 }
 
-func TestTheLogOfTheNextManagerBeginsAnew(t *testing.T) {
+func TestTheNextManagersEventLogIsReadFromItsStart(t *testing.T) {
 	logs := []events{
 		logged(rebalance.LoggedEvent{Seq: 1, Type: "dcpReplicatorTerminate", Connection: "c"}),
 		logged(rebalance.LoggedEvent{Seq: 1, Type: "dcpReplicatorStart", Connection: "c"}),

@@ -22,14 +22,14 @@ type observations struct {
 	// reports are those of the rebalances, in order.
 	reports []*rebalance.Report
 	fault   *fault.Record
-	// reported is when the report of the rebalance with the fault came.
+	// reported is when the report of the faulty rebalance arrived.
 	reported time.Time
 	// replaced is how the manager was replaced; nil unless it was.
 	replaced *replacement
 	// healing is nil unless a node was killed, and the cluster has recovered.
 	healing *Healing
-	// double are the vbuckets that had two actives. Only runs that lose processes look for them.
-	double []workload.TwoActives
+	// twoActives are the vbuckets that had two actives. Only runs that lose processes look for them.
+	twoActives []workload.TwoActives
 	// abort is the time from the fault to the failed rebalance; nil unless both were seen.
 	abort *time.Duration
 	// exits are the connection processes that ended abnormally after the fault was armed, in order.
@@ -61,8 +61,8 @@ type expectation struct {
 	cause func(r fault.Record) []string
 	// fails means that the first rebalance must fail, the janitor must repair the cluster, and a second rebalance must complete.
 	fails bool
-	// restarts means that consumer connections must restart at least once although nobody saw their exits. With a firstExit they must
-	// too, and otherwise never.
+	// restarts means that consumer connections must restart at least once although their exits aren't seen. A firstExit requires a
+	// restart too. With neither, there must be none.
 	restarts bool
 }
 
@@ -108,9 +108,9 @@ func refused(r fault.Record) []string {
 
 // lacks returns the first text that is not among the causes, or "".
 func lacks(causes, texts []string) string {
-	said := strings.Join(causes, ": ")
+	chain := strings.Join(causes, ": ")
 	for _, text := range texts {
-		if !strings.Contains(said, text) {
+		if !strings.Contains(chain, text) {
 			return text
 		}
 	}
@@ -128,14 +128,14 @@ func (o *observations) failures() []string {
 	must(o.err == nil, "the run ended early: %v", o.err)
 
 	var want expectation
-	if ofManager(o.opts.Fault) {
-		o.mustGoOn(must)
-		o.mustHold(must)
+	if isManagerFault(o.opts.Fault) {
+		o.mustResume(must)
+		o.mustKeepData(must)
 		return failed
 	}
 	if o.opts.Fault == KillNode {
-		must(o.healing != nil, "the cluster has not got over the loss of a node")
-		must(o.healing == nil || o.healing.broken == 0, "writes are lost that were durable, or older than %v", lastMoments)
+		must(o.healing != nil, "the cluster has not recovered from the loss of a node")
+		must(o.healing == nil || o.healing.wronglyLost == 0, "writes are lost that were durable, or older than %v", lossWindow)
 	} else if o.opts.Fault != NoFault {
 		must(o.fault != nil, "fault %s: no chance to inject it came up", o.opts.Fault)
 		if o.fault != nil {
@@ -146,7 +146,7 @@ func (o *observations) failures() []string {
 	if o.fault != nil {
 		o.mustExit(want, must)
 	}
-	o.mustHold(must)
+	o.mustKeepData(must)
 	return failed
 }
 
@@ -170,8 +170,8 @@ func (o *observations) mustRebalance(want expectation, must func(bool, string, .
 	must(lacking == "", "rebalance 1: its cause does not say %q%s", lacking, because(causes))
 }
 
-// mustGoOn checks that a second manager has finished the rebalance of the first, and that no replication has noticed.
-func (o *observations) mustGoOn(must func(bool, string, ...any)) {
+// mustResume checks that a second manager has finished the rebalance of the first, and that no replication was disturbed.
+func (o *observations) mustResume(must func(bool, string, ...any)) {
 	o.mustEnd([]rebalance.Outcome{rebalance.Interrupted, rebalance.Complete}, must)
 	if len(o.reports) == 2 {
 		must(o.reports[1].RetryOf == o.reports[0].ID, "rebalance 2: goes on with %q, not with rebalance 1", o.reports[1].RetryOf)
@@ -180,7 +180,7 @@ func (o *observations) mustGoOn(must func(bool, string, ...any)) {
 	must(len(o.exits) == 0, "first process to exit: expected none, got %v", first(o.exits))
 	if r := o.replaced; r != nil {
 		must(r.restarts == 0, "restarts of replications that the agents have counted: expected 0, got %d", r.restarts)
-		must(o.opts.Fault != FreezeManager || r.stepped, "the frozen manager woke up and did not notice that it had been replaced")
+		must(o.opts.Fault != FreezeManager || r.steppedDown, "the frozen manager woke up and did not notice that it had been replaced")
 	}
 }
 
@@ -223,11 +223,11 @@ func (o *observations) mustExit(want expectation, must func(bool, string, ...any
 	must(lacking == "", "first process to exit: its reason does not say %q: %v", lacking, e)
 }
 
-// mustHold checks the data and the map.
-func (o *observations) mustHold(must func(bool, string, ...any)) {
+// mustKeepData checks the data and the map.
+func (o *observations) mustKeepData(must func(bool, string, ...any)) {
 	must(o.eventsLost == 0, "%d events were lost, so restarts and exits may be incomplete", o.eventsLost)
 	must(o.writers == nil, "a writer failed: %v", o.writers)
-	must(len(o.double) == 0, "%d vbuckets had two actives, the first: %v", len(o.double), first(o.double))
+	must(len(o.twoActives) == 0, "%d vbuckets had two actives, the first: %v", len(o.twoActives), first(o.twoActives))
 	must(o.documents, "documents: not all were read back")
 	must(len(o.losses) == 0, "documents: %d acknowledged writes are lost, the first: %v", len(o.losses), first(o.losses))
 	must(o.replicas, "replicas: not all were compared")

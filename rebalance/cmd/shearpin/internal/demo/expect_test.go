@@ -55,8 +55,8 @@ func reasonOf(kind fault.Kind) error {
 	return nil
 }
 
-// asItMustBe are the observations of a run in which everything went as expected.
-func asItMustBe(kind fault.Kind) *observations {
+// expectedObservations are the observations of a run in which everything went as expected.
+func expectedObservations(kind fault.Kind) *observations {
 	opts := defaults()
 	opts.VBuckets, opts.Fault = 2, kind.String()
 	if kind == lostAgent {
@@ -64,9 +64,12 @@ func asItMustBe(kind fault.Kind) *observations {
 	}
 	complete := &rebalance.Report{Outcome: rebalance.Complete, MovesPlanned: 9, Moves: 9}
 	o := &observations{
-		opts:      opts,
-		reports:   []*rebalance.Report{complete},
-		fault:     &fault.Record{Kind: kind, VB: 17, Producer: "n0", Consumer: "n3", AddOpaque: addOpaque, StreamOpaque: streamOpaque, Requested: kind != fault.NoAddResponse, MadeUp: madeUp},
+		opts:    opts,
+		reports: []*rebalance.Report{complete},
+		fault: &fault.Record{
+			Kind: kind, VB: 17, Producer: "n0", Consumer: "n3", AddOpaque: addOpaque, StreamOpaque: streamOpaque,
+			Requested: kind != fault.NoAddResponse, MadeUp: madeUp,
+		},
 		documents: true, replicas: true,
 		chains: vbmap.Map{{"n0", "n3"}, {"n2", "n1"}},
 	}
@@ -90,13 +93,13 @@ func asItMustBe(kind fault.Kind) *observations {
 func TestEveryKindHasItsExpectation(t *testing.T) {
 	for _, kind := range append(fault.Kinds(), lostAgent) {
 		assert.Contains(t, expectations, kind)
-		assert.Empty(t, asItMustBe(kind).failures(), "%v", kind)
+		assert.Empty(t, expectedObservations(kind).failures(), "%v", kind)
 	}
 	assert.Len(t, expectations, len(fault.Kinds())+1)
 }
 
 func TestRunWithoutFault(t *testing.T) {
-	o := asItMustBe(fault.StaleStreamEnd)
+	o := expectedObservations(fault.StaleStreamEnd)
 	o.opts.Fault, o.fault = NoFault, nil
 	assert.Empty(t, o.failures())
 }
@@ -147,7 +150,7 @@ func TestEveryUnmetExpectationIsNamed(t *testing.T) {
 		"map: vb 0 is on [n0 n9], should only be on":          {fault.StaleStreamEnd, func(o *observations) { o.chains[0][1] = "n9" }},
 	} {
 		t.Run(want, func(t *testing.T) {
-			o := asItMustBe(tc.kind)
+			o := expectedObservations(tc.kind)
 			tc.change(o)
 			failures := o.failures()
 			require.NotEmpty(t, failures)
@@ -171,7 +174,7 @@ func TestCauseMustBeTheInjectedFault(t *testing.T) {
 		"vb 18 refused by consumer":                               {fault.AddError, func(r *fault.Record) { r.VB++ }},
 	} {
 		t.Run(want, func(t *testing.T) {
-			o := asItMustBe(tc.kind)
+			o := expectedObservations(tc.kind)
 			tc.change(o.fault)
 			assert.Contains(t, fmt.Sprint(o.failures()), want)
 		})
@@ -180,17 +183,17 @@ func TestCauseMustBeTheInjectedFault(t *testing.T) {
 
 // replaced are the observations of a run whose manager was replaced as it must be.
 func replaced(how string) *observations {
-	o := asItMustBe(fault.StaleStreamEnd)
+	o := expectedObservations(fault.StaleStreamEnd)
 	o.opts.Agents, o.opts.Fault, o.fault = true, how, nil
 	o.reports = []*rebalance.Report{
 		{ID: "a", Outcome: rebalance.Interrupted, MovesPlanned: 9, Moves: 3},
 		{ID: "b", RetryOf: "a", Outcome: rebalance.Complete, MovesPlanned: 6, Moves: 6},
 	}
-	o.replaced = &replacement{stepped: how == FreezeManager}
+	o.replaced = &replacement{steppedDown: how == FreezeManager}
 	return o
 }
 
-func TestASecondManagerMustGoOn(t *testing.T) {
+func TestASecondManagerMustResumeTheRebalance(t *testing.T) {
 	assert.Empty(t, replaced(KillManager).failures())
 	assert.Empty(t, replaced(FreezeManager).failures())
 	for want, change := range map[string]func(*observations){
@@ -199,9 +202,9 @@ func TestASecondManagerMustGoOn(t *testing.T) {
 		"rebalance 2: goes on with \"x\"":                 func(o *observations) { o.reports[1].RetryOf = "x" },
 		"restarts of consumer connections: expected 0":    func(o *observations) { o.restarts = 1 },
 		"first process to exit: expected none":            func(o *observations) { o.exits = make([]exit, 1) },
-		"the frozen manager woke up and did not notice":   func(o *observations) { o.replaced.stepped = false },
+		"the frozen manager woke up and did not notice":   func(o *observations) { o.replaced.steppedDown = false },
 		"1 vbuckets had two actives, the first: vb 7 on a and b": func(o *observations) {
-			o.double = []workload.TwoActives{{VB: 7, First: "a", Second: "b"}}
+			o.twoActives = []workload.TwoActives{{VB: 7, First: "a", Second: "b"}}
 		},
 		"that the agents have counted: expected 0, got 2": func(o *observations) { o.replaced.restarts = 2 },
 		"documents: 1 acknowledged writes are lost":       func(o *observations) { o.losses = make([]workload.Loss, 1) },

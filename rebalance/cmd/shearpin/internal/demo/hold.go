@@ -71,7 +71,7 @@ func (d *Demo) Held(ctx context.Context) (*Held, error) {
 		User: d.credentials.User, Password: d.credentials.Password,
 		Bucket: bucket, Map: chains, Acked: d.acked,
 	}
-	if s, ok := d.site.(*separate); ok {
+	if s, ok := d.site.(*multiProcess); ok {
 		held.Control, held.Page = s.manager.Socket, s.manager.Page
 	}
 	for _, node := range d.site.nodes() {

@@ -22,7 +22,7 @@ type Options struct {
 	ValueSize  int           `default:"256" placeholder:"BYTES" help:"Size of each value (${default})."`
 	Writers    int           `default:"2" placeholder:"N" help:"Clients that keep updating documents (${default})."`
 	Seed       uint64        `default:"1" placeholder:"N" help:"Random seed for the values, the write order and the vbucket map (${default})."`
-	Fault      string        `default:"none" placeholder:"KIND" help:"Fault to inject into the first rebalance: none, ${faults} (${default}). kill-node is injected after that rebalance, and implies --agents."`
+	Fault      string        `default:"none" placeholder:"KIND" help:"Fault in the first rebalance: none, ${faults} (${default}). kill-node follows it, and implies --agents."`
 	FaultVB    int           `name:"fault-vb" default:"-1" placeholder:"VB" help:"The vbucket to inject the fault into; -1 picks the first suitable one (${default})."`
 	AddTimeout time.Duration `default:"2s" placeholder:"T" help:"Timeout for a DCP ADD_STREAM that makes no progress (${default})."`
 	Agents     bool          `help:"Run the engines, their agents and the manager as separate processes. Default: run everything in this process."`
@@ -86,8 +86,8 @@ func Faults() []string {
 	return append(names, KillAgent, KillManager, FreezeManager, KillLeader, KillNode)
 }
 
-// ofManager reports whether a fault hits the manager itself.
-func ofManager(name string) bool {
+// isManagerFault reports whether a fault hits the manager itself.
+func isManagerFault(name string) bool {
 	return name == KillManager || name == FreezeManager || name == KillLeader
 }
 
@@ -105,16 +105,7 @@ func (o *Options) Check() error {
 
 func (o *Options) ranges() FlagErrors {
 	var found FlagErrors
-	within := func(flag string, value, low, high int) {
-		if value < low || value > high {
-			found = append(found, &FlagError{flag, fmt.Sprint(value), fmt.Sprintf("must be between %d and %d", low, high)})
-		}
-	}
-	between := func(flag string, value, low, high time.Duration) {
-		if value < low || value > high {
-			found = append(found, &FlagError{flag, value.String(), fmt.Sprintf("must be between %v and %v", low, high)})
-		}
-	}
+	within := func(flag string, value, low, high int) { found = append(found, checkRange(flag, value, low, high)...) }
 	within("--nodes", o.Nodes, 1, maxNodes)
 	within("--add", o.Add, 0, maxNodes)
 	within("--remove", o.Remove, 0, maxNodes)
@@ -131,9 +122,15 @@ func (o *Options) ranges() FlagErrors {
 		})
 	}
 	within("--fault-vb", o.FaultVB, -1, maxVBuckets-1)
-	between("--add-timeout", o.AddTimeout, minAddTimeout, maxTimeout)
-	between("--timeout", o.Timeout, minTimeout, maxTimeout)
-	return found
+	return slices.Concat(found,
+		checkRange("--add-timeout", o.AddTimeout, minAddTimeout, maxTimeout), checkRange("--timeout", o.Timeout, minTimeout, maxTimeout))
+}
+
+func checkRange[T int | time.Duration](flag string, value, low, high T) FlagErrors {
+	if value < low || value > high {
+		return FlagErrors{{flag, fmt.Sprint(value), fmt.Sprintf("must be between %v and %v", low, high)}}
+	}
+	return nil
 }
 
 // combinations checks combinations of flags. Each flag must already be in its range.
@@ -159,7 +156,7 @@ func (o *Options) combinations() FlagErrors {
 		never(o.FaultVB != -1, "--fault-vb", o.FaultVB, "needs --fault")
 		return found
 	}
-	if o.Fault == KillAgent || o.Fault == KillNode || ofManager(o.Fault) {
+	if o.Fault == KillAgent || o.Fault == KillNode || isManagerFault(o.Fault) {
 		never(!o.Agents, "--fault", o.Fault, "needs --agents: otherwise there is only this process")
 		never(o.FaultVB != -1, "--fault-vb", o.FaultVB, "does not go with --fault %s", o.Fault)
 	}

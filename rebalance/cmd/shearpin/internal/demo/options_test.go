@@ -102,7 +102,7 @@ func TestCheckReportsEveryWrongFlag(t *testing.T) {
 	}
 }
 
-func TestKeptAreAllButTheLastOfTheFirst(t *testing.T) {
+func TestTheLastInitialNodesAreRemoved(t *testing.T) {
 	o := defaults()
 	o.Nodes, o.Add, o.Remove = 4, 2, 1
 	assert.Equal(t, []string{"n0", "n1", "n2", "n3", "n4", "n5"}, o.nodeNames())

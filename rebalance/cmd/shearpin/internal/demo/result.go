@@ -94,3 +94,55 @@ func (r *Result) Fail(failure string) {
 	r.Status = StatusFailed
 	r.Failures = append(r.Failures, failure)
 }
+
+// result judges the observations.
+func result(seen *observations, took time.Duration) *Result {
+	r := &Result{
+		Status:             StatusComplete,
+		Failures:           seen.failures(),
+		Rebalances:         []Rebalance{},
+		AckedWrites:        seen.acked,
+		LostWrites:         len(seen.losses),
+		MismatchedReplicas: len(seen.mismatches),
+		ConnectionRestarts: seen.restarts,
+		JanitorRuns:        seen.janitorRuns,
+		Seconds:            Seconds(took),
+		Healing:            seen.healing,
+	}
+	if len(r.Failures) > 0 {
+		r.Status = StatusFailed
+	}
+	if seen.err != nil {
+		text := seen.err.Error()
+		r.Error = &text
+	}
+	for _, report := range seen.reports {
+		r.Rebalances = append(r.Rebalances, Rebalance{
+			Outcome:      string(report.Outcome),
+			MovesPlanned: report.MovesPlanned,
+			Moves:        report.Moves,
+			Seconds:      Seconds(report.Ended.Sub(report.Started)),
+			Cause:        append([]string{}, report.Cause...),
+		})
+	}
+	if seen.replaced != nil {
+		ms := Milliseconds(seen.replaced.gap)
+		r.Fault = &Fault{Kind: seen.opts.Fault, VB: -1, ResumeMS: &ms, TwoActives: len(seen.twoActives)}
+		if seen.opts.Fault == KillLeader {
+			r.Fault.Leaders, r.Fault.LeaderlessMS = seen.replaced.leaders, new(Milliseconds(seen.replaced.leaderless))
+		}
+	}
+	if f := seen.fault; f != nil {
+		r.Fault = &Fault{
+			Kind: seen.opts.Fault, VB: int(f.VB), Producer: f.Producer, Consumer: f.Consumer, TwoActives: len(seen.twoActives),
+		}
+		if f.Kind == lostAgent {
+			r.Fault.VB = -1
+		}
+		if seen.abort != nil {
+			ms := Milliseconds(*seen.abort)
+			r.Fault.AbortMS = &ms
+		}
+	}
+	return r
+}

@@ -21,7 +21,7 @@ func TestResultOfACommandLineThatCannotBeUsed(t *testing.T) {
 }
 
 func TestResultOfAFailureThatWasExpected(t *testing.T) {
-	o := asItMustBe(fault.EarlyStreamEnd)
+	o := expectedObservations(fault.EarlyStreamEnd)
 	*o.abort = 1500 * time.Microsecond
 	o.acked, o.janitorRuns = 42, 3
 	o.reports[0].Ended = o.reports[0].Started.Add(2 * time.Second)
@@ -46,7 +46,7 @@ func TestResultOfAReplacedManager(t *testing.T) {
 }
 
 func TestStatusIsCompleteOnlyWithoutFailures(t *testing.T) {
-	o := asItMustBe(fault.StaleStreamEnd)
+	o := expectedObservations(fault.StaleStreamEnd)
 	o.err = errors.New("a node did not start")
 	r := result(o, time.Second)
 	assert.Equal(t, StatusFailed, r.Status)

@@ -12,23 +12,23 @@ import (
 )
 
 const (
-	// repairLimit is how long the janitor may take to repair what a failed rebalance left behind.
-	repairLimit = 60 * time.Second
-	// repairPause is the interval between janitor runs during that repair.
-	repairPause = 50 * time.Millisecond
-	// catchUpLimit is how long replicas may take to receive the last writes.
-	catchUpLimit = 30 * time.Second
+	// repairTimeout is how long the janitor may take to repair what a failed rebalance left behind.
+	repairTimeout = 60 * time.Second
+	// repairInterval is the interval between janitor runs during that repair.
+	repairInterval = 50 * time.Millisecond
+	// catchUpTimeout is how long replicas may take to receive the last writes.
+	catchUpTimeout = 30 * time.Second
 )
 
 // rebalances runs the first rebalance and, if it failed as expected, the repair and the second one.
 func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
-	s, _ := d.site.(*separate)
-	if d.opts.Fault == KillAgent || ofManager(d.opts.Fault) {
+	s, _ := d.site.(*multiProcess)
+	if d.opts.Fault == KillAgent || isManagerFault(d.opts.Fault) {
 		referee := workload.StartReferee(ctx, s.nodes(), *d.credentials, bucket)
-		defer func() { seen.double = referee.Stop(ctx) }()
+		defer func() { seen.twoActives = referee.Stop(ctx) }()
 	}
 	switch {
-	case ofManager(d.opts.Fault):
+	case isManagerFault(d.opts.Fault):
 		return d.replaceManager(ctx, seen, s)
 	case d.opts.Fault == KillAgent:
 		if err := d.killAgent(ctx, seen, s); err != nil {
@@ -39,7 +39,7 @@ func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
 		if err != nil {
 			return err
 		}
-		d.faulted(seen, reported)
+		d.recordFault(seen, reported)
 	}
 	if seen.fault == nil || !expectations[seen.fault.Kind].fails || seen.reports[0].Outcome != rebalance.Failed {
 		return nil
@@ -95,8 +95,8 @@ func (m *moves) end() {
 	}
 }
 
-// faulted records the fault, after the first rebalance was reported at the given time.
-func (d *Demo) faulted(seen *observations, reported time.Time) {
+// recordFault records the fault, after the first rebalance was reported at the given time.
+func (d *Demo) recordFault(seen *observations, reported time.Time) {
 	if d.plan == nil {
 		return
 	}
@@ -105,9 +105,9 @@ func (d *Demo) faulted(seen *observations, reported time.Time) {
 	}
 }
 
-// noticed returns the earliest time at which the fault could be noticed. A missing answer only becomes a fault when it times out and the connection
+// noticeableAt returns the earliest time at which the fault could be noticed. A missing answer only becomes a fault when it times out and the connection
 // crashes. exits lists the exits of connections.
-func noticed(f *fault.Record, exits []exit) (at time.Time, known bool) {
+func noticeableAt(f *fault.Record, exits []exit) (at time.Time, known bool) {
 	switch {
 	case f.Kind != fault.NoAddResponse:
 		return f.At, true
@@ -131,14 +131,14 @@ func (d *Demo) logAt(ctx context.Context, at time.Time, event string, attrs ...s
 
 // repair waits until a janitor run has nothing left to do. It returns false if that takes too long.
 func (d *Demo) repair(ctx context.Context) (bool, error) {
-	limit := time.NewTimer(repairLimit)
+	limit := time.NewTimer(repairTimeout)
 	defer limit.Stop()
 	for {
 		if clean, err := d.site.janitor(ctx); clean || err != nil {
 			return clean, err
 		}
 		select {
-		case <-time.After(repairPause):
+		case <-time.After(repairInterval):
 		case <-limit.C:
 			return false, nil
 		case <-ctx.Done():
@@ -163,7 +163,7 @@ func (d *Demo) verify(ctx context.Context, seen *observations) error {
 		return err
 	}
 	d.step("comparing replicas")
-	limited, cancel := context.WithTimeout(ctx, catchUpLimit)
+	limited, cancel := context.WithTimeout(ctx, catchUpTimeout)
 	defer cancel()
 	chains := make([][]string, len(seen.chains))
 	for vb, chain := range seen.chains {

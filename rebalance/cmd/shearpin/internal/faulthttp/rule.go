@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -108,12 +109,10 @@ func decode(r io.Reader, into any, where string) error {
 			return &FieldError{Field: where + "rule", Value: "more than one value", Why: "send one object"}
 		}
 	}
-	var kind *json.UnmarshalTypeError
-	if errors.As(err, &kind) {
+	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		return &FieldError{Field: where + kind.Field, Value: kind.Value, Why: fmt.Sprintf("must be %v", kind.Type)}
 	}
-	var field *FieldError
-	if errors.As(err, &field) {
+	if field, ok := errors.AsType[*FieldError](err); ok {
 		return &FieldError{Field: where + field.Field, Value: field.Value, Why: field.Why}
 	}
 	if name, unknown := strings.CutPrefix(fmt.Sprint(err), "json: unknown field "); unknown {
@@ -144,7 +143,8 @@ func (m *matchJSON) parse(field string) (fault.Match, error) {
 	for i, name := range m.Opcodes {
 		op, ok := opcodeNamed(name)
 		if !ok {
-			return out, &FieldError{Field: fmt.Sprintf("%s.opcodes[%d]", field, i), Value: name, Why: "no such opcode; write a name such as DCP_STREAM_REQ, or a number such as 0x53"}
+			const why = "no such opcode; write a name such as DCP_STREAM_REQ, or a number such as 0x53"
+			return out, &FieldError{Field: fmt.Sprintf("%s.opcodes[%d]", field, i), Value: name, Why: why}
 		}
 		out.Opcodes = append(out.Opcodes, op)
 	}
@@ -270,6 +270,7 @@ var actions = map[string]func(fields []byte) (fault.Action, error){
 	}),
 }
 
+// of returns a decoder for an action whose fields are a T.
 func of[T any](from func(T) (fault.Action, error)) func([]byte) (fault.Action, error) {
 	return func(fields []byte) (fault.Action, error) {
 		var in T
@@ -281,14 +282,7 @@ func of[T any](from func(T) (fault.Action, error)) func([]byte) (fault.Action, e
 }
 
 // Actions are the names of all actions, sorted.
-func Actions() []string {
-	names := make([]string, 0, len(actions))
-	for name := range actions {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
+func Actions() []string { return slices.Sorted(maps.Keys(actions)) }
 
 // parseAction decodes an action: its name, then the fields that this action has.
 func parseAction(b json.RawMessage) (fault.Action, error) {

@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestEveryActionCanBeAskedFor(t *testing.T) {
+func TestEveryActionIsParsed(t *testing.T) {
 	asked := map[string]bool{}
 	for text, want := range map[string]fault.Action{
 		`{"action": "delay", "for": "1.5s"}`:                       fault.Delay{For: 1500 * time.Millisecond},
@@ -54,7 +54,7 @@ func TestEveryActionCanBeAskedFor(t *testing.T) {
 	assert.Len(t, asked, len(Actions()), "each is here")
 }
 
-func TestAWholeRule(t *testing.T) {
+func TestEveryFieldOfARuleIsParsed(t *testing.T) {
 	r, err := ParseRule(strings.NewReader(`{
 		"name": "mine", "after": 1, "times": 2, "probability": 0.5,
 		"match": {"node": "n0", "bucket": "b", "connection": "c*", "peer": "p", "role": "producer", "direction": "sent",

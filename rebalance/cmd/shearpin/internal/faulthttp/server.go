@@ -16,7 +16,7 @@
 //
 // Whoever can reach the server can break the node, and do nothing else. It refuses requests that a web page could trick
 // a browser into: those that change something must be sent as JSON, and all must be addressed to this machine, unless
-// told otherwise.
+// the server is meant for other machines too.
 package faulthttp
 
 import (
@@ -106,7 +106,7 @@ type faultJSON struct {
 	Happened int    `json:"happened"`
 }
 
-func shown(f *fault.Fault) faultJSON {
+func faultAnswer(f *fault.Fault) faultJSON {
 	return faultJSON{ID: f.ID(), Name: f.Rule().Name, Action: f.Rule().Do.String(), Happened: f.Count()}
 }
 
@@ -114,8 +114,7 @@ func (h *handler) add(w http.ResponseWriter, r *http.Request) {
 	rule, err := ParseRule(r.Body)
 	if err != nil {
 		code := http.StatusBadRequest
-		var long *http.MaxBytesError
-		if errors.As(err, &long) {
+		if _, tooLong := errors.AsType[*http.MaxBytesError](err); tooLong {
 			code = http.StatusRequestEntityTooLarge
 		}
 		refuse(w, code, err)
@@ -133,7 +132,7 @@ func (h *handler) add(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	h.faults[f.ID()] = f
-	web.Answer(w, http.StatusCreated, shown(f))
+	web.Answer(w, http.StatusCreated, faultAnswer(f))
 }
 
 func (h *handler) list(w http.ResponseWriter, _ *http.Request) {
@@ -141,7 +140,7 @@ func (h *handler) list(w http.ResponseWriter, _ *http.Request) {
 	defer h.mu.Unlock()
 	all := make([]faultJSON, 0, len(h.faults))
 	for _, id := range slices.Sorted(maps.Keys(h.faults)) {
-		all = append(all, shown(h.faults[id]))
+		all = append(all, faultAnswer(h.faults[id]))
 	}
 	web.Answer(w, http.StatusOK, all)
 }
@@ -189,7 +188,7 @@ func (h *handler) get(w http.ResponseWriter, r *http.Request) {
 		refuse(w, code, err)
 		return
 	}
-	web.Answer(w, http.StatusOK, shown(f))
+	web.Answer(w, http.StatusOK, faultAnswer(f))
 }
 
 func (h *handler) remove(w http.ResponseWriter, r *http.Request) {
@@ -201,7 +200,7 @@ func (h *handler) remove(w http.ResponseWriter, r *http.Request) {
 	h.mu.Lock()
 	delete(h.faults, f.ID())
 	h.mu.Unlock()
-	web.Answer(w, http.StatusOK, shown(f))
+	web.Answer(w, http.StatusOK, faultAnswer(f))
 }
 
 // strikeJSON is a [fault.Strike].
@@ -254,12 +253,9 @@ type errorJSON struct {
 
 func refuse(w http.ResponseWriter, code int, err error) {
 	out := errorJSON{Error: err.Error()}
-	var field *FieldError
-	var rule *fault.RuleError
-	switch {
-	case errors.As(err, &field):
+	if field, ok := errors.AsType[*FieldError](err); ok {
 		out.Field, out.Value = field.Field, fmt.Sprint(field.Value)
-	case errors.As(err, &rule):
+	} else if rule, ok := errors.AsType[*fault.RuleError](err); ok {
 		out.Field, out.Value = rule.Field, fmt.Sprint(rule.Value)
 	}
 	web.Answer(w, code, out)

@@ -129,7 +129,7 @@ func TestWaitingForARuleThatIsRemoved(t *testing.T) {
 }
 
 // Waiting for a fault may take longer than other requests.
-func TestWaitingForAFaultThatTakesItsTime(t *testing.T) {
+func TestAWaitForAFaultMayOutlastTheWriteTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		script := fault.NewScript(1)
 		f, err := script.Add(fault.Rule{Do: fault.Drop{}})

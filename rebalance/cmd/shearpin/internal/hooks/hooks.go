@@ -1,6 +1,6 @@
 // Package hooks lets nodes in other processes ask this one what to do with a frame, so that one fault can involve several nodes.
 //
-// Questions and answers are lines of JSON on a unix socket. Nodes only ask about control frames, so there is little traffic.
+// Requests and answers are lines of JSON on a unix socket. Nodes only ask about control frames, so there is little traffic.
 package hooks
 
 import (
@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// question is a call of a [kvnode.Interceptor]. The answer is its [kvnode.Action].
-type question struct {
+// request is a call of a [kvnode.Interceptor]. The answer is its [kvnode.Action].
+type request struct {
 	Sending    bool
 	Connection kvnode.Connection
 	VB         uint16
@@ -25,11 +25,9 @@ type question struct {
 type Server struct {
 	hooks    func(node string) kvnode.Interceptor
 	listener net.Listener
-	group    sync.WaitGroup
-
-	mu     sync.Mutex
-	closed bool
-	conns  []net.Conn
+	// disconnect closes all connections, including one that is just being accepted.
+	disconnect context.CancelFunc
+	group      sync.WaitGroup
 }
 
 // Serve answers at the path of a unix socket, for each node with its own interceptor.
@@ -38,39 +36,27 @@ func Serve(ctx context.Context, path string, hooks func(node string) kvnode.Inte
 	if err != nil {
 		return nil, err
 	}
-	s := &Server{hooks: hooks, listener: listener}
+	open, disconnect := context.WithCancel(context.WithoutCancel(ctx))
+	s := &Server{hooks: hooks, listener: listener, disconnect: disconnect}
 	s.group.Go(func() {
 		for {
 			conn, err := listener.Accept()
 			if err != nil {
 				return // closed
 			}
-			if s.keep(conn) {
-				s.group.Go(func() { s.answer(conn) })
-			}
+			context.AfterFunc(open, func() { _ = conn.Close() }) // the node may have disconnected already
+			s.group.Go(func() { s.answer(conn) })
 		}
 	})
 	return s, nil
 }
 
-// keep remembers a connection, so that it can be closed.
-func (s *Server) keep(conn net.Conn) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed {
-		_ = conn.Close() // the connection is unused
-		return false
-	}
-	s.conns = append(s.conns, conn)
-	return true
-}
-
 func (s *Server) answer(conn net.Conn) {
 	defer conn.Close()
-	questions, answers := json.NewDecoder(conn), json.NewEncoder(conn)
+	requests, answers := json.NewDecoder(conn), json.NewEncoder(conn)
 	for {
-		var q question
-		if questions.Decode(&q) != nil {
+		var q request
+		if requests.Decode(&q) != nil {
 			return
 		}
 		ask := s.hooks(q.Connection.Node).Received
@@ -83,25 +69,20 @@ func (s *Server) answer(conn net.Conn) {
 	}
 }
 
-// Close hangs up. From then on the nodes leave all frames alone.
+// Close disconnects the nodes, which then pass all frames on unchanged.
 func (s *Server) Close() error {
 	err := s.listener.Close()
-	s.mu.Lock()
-	s.closed = true
-	for _, conn := range s.conns {
-		_ = conn.Close() // a node may have hung up before
-	}
-	s.mu.Unlock()
+	s.disconnect()
 	s.group.Wait()
 	return err
 }
 
 // client is the interceptor of a node, which asks a [Server].
 type client struct {
-	mu        sync.Mutex
-	questions *json.Encoder
-	answers   *json.Decoder
-	lost      bool
+	mu       sync.Mutex
+	requests *json.Encoder
+	answers  *json.Decoder
+	lost     bool
 }
 
 // Dial returns an interceptor that asks the server at the path of a unix socket, and changes nothing once that is gone.
@@ -110,30 +91,26 @@ func Dial(ctx context.Context, path string) (kvnode.Interceptor, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &client{questions: json.NewEncoder(conn), answers: json.NewDecoder(conn)}, nil
+	return &client{requests: json.NewEncoder(conn), answers: json.NewDecoder(conn)}, nil
 }
 
 // Received implements [kvnode.Interceptor].
 func (c *client) Received(connection kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
-	return c.ask(question{false, connection, vb, f})
+	return c.ask(request{false, connection, vb, f})
 }
 
 // Sending implements [kvnode.Interceptor].
 func (c *client) Sending(connection kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
-	return c.ask(question{true, connection, vb, f})
+	return c.ask(request{true, connection, vb, f})
 }
 
-func (c *client) ask(q question) (answer kvnode.Action) {
+func (c *client) ask(q request) (answer kvnode.Action) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.lost {
 		return answer
 	}
-	err := c.questions.Encode(q)
-	if err == nil {
-		err = c.answers.Decode(&answer)
-	}
-	if err != nil {
+	if c.requests.Encode(q) != nil || c.answers.Decode(&answer) != nil {
 		c.lost = true
 		return kvnode.Action{}
 	}

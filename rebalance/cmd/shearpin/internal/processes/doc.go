@@ -3,11 +3,11 @@
 //
 //	site, err := processes.New(processes.Options{Agents: true, Credentials: login})
 //	defer site.Close()
-//	node, err := site.StartNode(ctx, "n0")         // its engine, and its agent
-//	manager, err := site.StartManager(ctx, "m0")   // knows all nodes so far
-//	client := manager.Client()                     // of its control API
-//	manager.Kill()                                 // kill -9
-//	successor, err := site.StartManager(ctx, "m1") // on the same store
+//	node, err := site.StartNode(ctx, "n0")                                 // its engine, and its agent
+//	manager, err := site.StartManager(ctx, "m0", processes.DefaultStore)   // knows all nodes so far
+//	client := manager.Client()                                             // of its control API
+//	manager.Kill()                                                         // kill -9
+//	successor, err := site.StartManager(ctx, "m1", processes.DefaultStore) // on the same store
 //
 // Everything listens on loopback. No process outlives the one that started it.
 package processes

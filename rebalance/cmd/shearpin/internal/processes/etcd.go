@@ -3,7 +3,6 @@ package processes
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -14,9 +13,10 @@ type Member struct {
 	*Process
 
 	// Client is its URL for clients.
-	Client  string
+	Client string
+	// Args are its arguments, also for its next start.
+	Args    []string
 	program string
-	args    []string
 }
 
 // InEtcd is the store of managers that share the etcd of the site.
@@ -37,13 +37,13 @@ func (s *Site) StartEtcd(ctx context.Context, program string, members int) error
 		}
 		clients, peers := "http://"+client, "http://"+peer
 		cluster = append(cluster, name+"="+peers)
-		s.etcd = append(s.etcd, &Member{Client: clients, program: program, args: []string{
+		s.etcd = append(s.etcd, &Member{Client: clients, program: program, Args: []string{
 			"--name", name, "--data-dir", name, "--listen-client-urls", clients, "--advertise-client-urls", clients,
 			"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers,
 		}})
 	}
 	for _, m := range s.etcd {
-		m.args = append(m.args, append([]string{"--initial-cluster", strings.Join(cluster, ",")}, s.opts.Etcd...)...)
+		m.Args = append(m.Args, append([]string{"--initial-cluster", strings.Join(cluster, ",")}, s.opts.Etcd...)...)
 	}
 	return s.StartMembers(ctx, s.etcd...)
 }
@@ -53,17 +53,11 @@ func (s *Site) StartMembers(ctx context.Context, members ...*Member) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, m := range members {
 		group.Go(func() (err error) {
-			m.Process, err = s.start(ctx, m.args[1], m.program, m.args...)
+			m.Process, err = s.start(ctx, m.Args[1], m.program, m.Args...)
 			return err
 		})
 	}
 	return group.Wait()
-}
-
-// Isolate makes a member start as a cluster of its own the next time, if its folder is empty.
-func (m *Member) Isolate() {
-	at := func(flag string) *string { return &m.args[slices.Index(m.args, flag)+1] }
-	*at("--initial-cluster") = *at("--name") + "=" + *at("--listen-peer-urls")
 }
 
 // Members returns the members of etcd.

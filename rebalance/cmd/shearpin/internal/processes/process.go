@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 )
 
@@ -18,8 +19,8 @@ type Process struct {
 	Name, Log string
 
 	cmd *exec.Cmd
-	// said is the line that the process printed when it was ready.
-	said []byte
+	// readyLine is the line that the process printed when it was ready.
+	readyLine []byte
 	// ended is closed when the process has ended; err is set by then.
 	ended chan struct{}
 	err   error
@@ -35,7 +36,7 @@ func (s *Site) start(ctx context.Context, name, program string, args ...string) 
 		return nil, err
 	}
 	defer func() { _ = log.Close() }() // the process has its own descriptor by then
-	up := &firstLine{said: make(chan struct{})}
+	up := &firstLine{complete: make(chan struct{})}
 	p.cmd = exec.Command(program, args...) //nolint:gosec,noctx // ours; it outlives ctx
 	p.cmd.Args[0] = "shearpin"
 	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = s.dir, up, log
@@ -46,20 +47,20 @@ func (s *Site) start(ctx context.Context, name, program string, args ...string) 
 	if err := s.parent.start(p.cmd); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	s.running(p)
+	s.track(p)
 	go func() {
 		defer close(p.ended)
 		p.err = p.cmd.Wait()
 	}()
 	select {
-	case <-up.said:
-		p.said = up.line
+	case <-up.complete:
+		p.readyLine = up.line
 		return p, nil
 	case <-p.ended:
-		return nil, fmt.Errorf("%s did not start: %w: %s", name, cmp.Or(p.err, errEnded), p.lastWords())
+		return nil, fmt.Errorf("%s did not start: %w: %s", name, cmp.Or(p.err, errEnded), p.logTail())
 	case <-ctx.Done():
 		p.Kill()
-		return nil, fmt.Errorf("%s did not start: %w: %s", name, context.Cause(ctx), p.lastWords())
+		return nil, fmt.Errorf("%s did not start: %w: %s", name, context.Cause(ctx), p.logTail())
 	}
 }
 
@@ -80,7 +81,7 @@ func (p *Process) Stop(ctx context.Context) error {
 		return fmt.Errorf("%s did not end: %w", p.Name, context.Cause(ctx))
 	}
 	if p.err != nil {
-		return fmt.Errorf("%s: %w: %s", p.Name, p.err, p.lastWords())
+		return fmt.Errorf("%s: %w: %s", p.Name, p.err, p.logTail())
 	}
 	return nil
 }
@@ -88,18 +89,18 @@ func (p *Process) Stop(ctx context.Context) error {
 // Ended is closed when the process has ended.
 func (p *Process) Ended() <-chan struct{} { return p.ended }
 
-// lastWords returns the end of the process's log.
-func (p *Process) lastWords() string {
+// logTail returns the end of the process's log.
+func (p *Process) logTail() string {
 	const most = 2 << 10
 	text, _ := os.ReadFile(p.Log) // best effort: the log only adds detail to an error
 	return strings.TrimSpace(string(text[max(0, len(text)-most):]))
 }
 
-// firstLine keeps the first line that is written to it, and closes said when that line is complete.
+// firstLine keeps the first line that is written to it, and closes complete when that line is complete.
 type firstLine struct {
-	line []byte
-	said chan struct{}
-	done bool
+	line     []byte
+	complete chan struct{}
+	done     bool
 }
 
 func (l *firstLine) Write(p []byte) (int, error) {
@@ -107,8 +108,31 @@ func (l *firstLine) Write(p []byte) (int, error) {
 		var part []byte
 		part, _, l.done = bytes.Cut(p, []byte("\n"))
 		if l.line = append(l.line, part...); l.done {
-			close(l.said)
+			close(l.complete)
 		}
 	}
 	return len(p), nil
 }
+
+// parent starts processes from one long-lived OS thread, because Linux sends the parent-death signal when the thread that started a process exits.
+type parent struct{ starts chan func() }
+
+func newParent() parent {
+	p := parent{make(chan func())}
+	go func() {
+		runtime.LockOSThread() // and never unlock it, so that the thread ends with the goroutine
+		for start := range p.starts {
+			start()
+		}
+	}()
+	return p
+}
+
+func (p parent) start(cmd *exec.Cmd) error {
+	cmd.SysProcAttr = attributes()
+	started := make(chan error)
+	p.starts <- func() { started <- cmd.Start() }
+	return <-started
+}
+
+func (p parent) close() { close(p.starts) }

@@ -42,7 +42,7 @@ type Options struct {
 	Etcd []string
 	// Debug makes managers and agents log details.
 	Debug bool
-	// Page lets browsers in: each manager listens on a local address too.
+	// Page makes each manager listen on a loopback address too, for browsers.
 	Page bool
 	// Program is the command shearpin; empty if it is this program.
 	Program string
@@ -89,7 +89,7 @@ func New(opts Options) (*Site, error) {
 // Dir is the folder of the site. It is removed at the end.
 func (s *Site) Dir() string { return s.dir }
 
-func (s *Site) running(p *Process) {
+func (s *Site) track(p *Process) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.processes = append(s.processes, p)
@@ -167,15 +167,15 @@ func (s *Site) StartNode(ctx context.Context, name string) (*Node, error) {
 	return n, nil
 }
 
-// given has the addresses that were handed out. Nothing may be listening on them yet.
-var given sync.Map
+// usedAddresses has the addresses that were handed out. Nothing may be listening on them yet.
+var usedAddresses sync.Map
 
 // FreeAddress returns a free local address at which a process can be started again: the system gives no such port to outgoing
 // connections.
 func FreeAddress(ctx context.Context) (addr string, err error) {
 	for range 100 {
 		addr = fmt.Sprintf("127.0.0.1:%d", 10_000+rand.IntN(20_000))
-		if _, taken := given.LoadOrStore(addr, true); taken {
+		if _, taken := usedAddresses.LoadOrStore(addr, true); taken {
 			continue
 		}
 		var listener net.Listener
@@ -219,7 +219,7 @@ func (s *Site) StartAgent(ctx context.Context, n *Node) error {
 // Nodes returns the nodes started so far.
 func (s *Site) Nodes() []*Node { return s.nodes }
 
-// Manager is a manager of all nodes that the site had when it was started, and of those that it finds in its store.
+// Manager is a manager process. It knows the nodes that the site had when the manager started, and those in its store.
 type Manager struct {
 	*Process
 
@@ -248,7 +248,7 @@ func (s *Site) StartManager(ctx context.Context, name, store string) (*Manager, 
 	m := &Manager{Process: process, Socket: filepath.Join(s.dir, name+".sock")}
 	if s.opts.Page {
 		var up struct{ Addr string }
-		if err := json.Unmarshal(process.said, &up); err != nil {
+		if err := json.Unmarshal(process.readyLine, &up); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
 		m.Page = "http://" + up.Addr + "/#token=" + *s.token
@@ -295,12 +295,12 @@ func (s *Site) ConfigureManager(name, store string) (path string, err error) {
 	return s.write(name+".yaml", file)
 }
 
-// valid is how long the certificates are valid.
-const valid = 30 * 24 * time.Hour
+// certificateLifetime is how long the certificates are valid.
+const certificateLifetime = 30 * 24 * time.Hour
 
 // trust makes the certificates of a manager or an agent, and returns the part of its configuration that names them.
 func (s *Site) trust(pair string, pairs transport.Pairs) (map[string]any, error) {
-	pairs.Valid = valid
+	pairs.Valid = certificateLifetime
 	_, err := transport.Issue(s.dir, pairs)
 	return map[string]any{"ca": "ca.pem", "certificate": pair + ".pem", "key": pair + ".key"}, err
 }

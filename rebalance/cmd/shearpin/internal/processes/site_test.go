@@ -27,7 +27,7 @@ func TestTheFolderMayBeRelative(t *testing.T) {
 	assert.NoDirExists(t, site.Dir())
 }
 
-func TestAFolderInWhichNoSocketFits(t *testing.T) {
+func TestAFolderTooLongForASocketIsRefused(t *testing.T) {
 	long := filepath.Join(t.TempDir(), strings.Repeat("x", 100))
 	require.NoError(t, os.Mkdir(long, 0o700))
 	t.Setenv("TMPDIR", long)

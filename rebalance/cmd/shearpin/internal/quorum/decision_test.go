@@ -22,7 +22,7 @@ func member(url, state string) Member {
 	return m
 }
 
-func TestTheNextStep(t *testing.T) {
+func TestEachGoalChoosesItsNextStep(t *testing.T) {
 	datadriven.RunTest(t, "testdata/steps", func(_ *testing.T, d *datadriven.TestData) string {
 		urls := d.CmdArgs[0].Vals
 		goal := map[string]Goal{"join": Join(urls[0], d.HasArg("has-data")), "promote": Promote(urls[0]), "remove": Remove(urls, d.HasArg("down"))}[d.Cmd]

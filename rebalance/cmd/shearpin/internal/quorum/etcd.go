@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
@@ -48,9 +49,7 @@ func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([
 		if ctx.Err() == nil { // otherwise the previous error says more
 			failure = err
 		}
-		select {
-		case <-time.After(retryInterval):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, retryInterval) {
 			return nil, cmp.Or(failure, err)
 		}
 	}
@@ -75,7 +74,7 @@ func take(ctx context.Context, o etcd.Options, endpoints map[uint64]string, step
 }
 
 // survey returns the members, and the endpoints of those that work, by ID. The configured endpoints may be outdated, so it also asks the members
-// that those name.
+// that those endpoints list.
 func survey(ctx context.Context, o etcd.Options) (members []Member, endpoints map[uint64]string, err error) {
 	lists, err := list(ctx, o, o.Endpoints)
 	var known *clientv3.MemberListResponse

@@ -7,12 +7,15 @@
 package trace
 
 import (
+	"bufio"
+	"cmp"
 	"context"
 	"encoding"
 	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
+	"sync"
 	"time"
 )
 
@@ -20,27 +23,20 @@ import (
 // use.
 type Trace struct {
 	start time.Time
-	lines *lines
+	*lines
 }
 
 // New starts a trace at start, which must have a monotonic clock reading, as time.Now returns it. If w is an io.Closer,
 // Close closes it.
 func New(w io.Writer, start time.Time) *Trace {
-	return &Trace{start: start, lines: newLines(w)}
+	return &Trace{start: start, lines: &lines{w: w, buf: bufio.NewWriterSize(w, bufferSize)}}
 }
-
-// Close flushes the trace and returns the first error of the whole run, so that an incomplete trace does not pass for a
-// complete one. Later records are dropped.
-func (t *Trace) Close() error { return t.lines.Close() }
-
-// Flush writes out what is buffered and returns the first error so far.
-func (t *Trace) Flush() error { return t.lines.Flush() }
 
 // Handler writes records to the trace, from slog.LevelDebug up.
 func (t *Trace) Handler() slog.Handler {
 	return &handler{
 		start: t.start,
-		json: slog.NewJSONHandler(t.lines, &slog.HandlerOptions{
+		Handler: slog.NewJSONHandler(t.lines, &slog.HandlerOptions{
 			Level:       slog.LevelDebug,
 			ReplaceAttr: rename,
 		}),
@@ -51,24 +47,20 @@ func (t *Trace) Handler() slog.Handler {
 // drops the monotonic reading; rename then prints the difference in nanoseconds.
 type handler struct {
 	start time.Time
-	json  slog.Handler
-}
-
-func (h *handler) Enabled(ctx context.Context, level slog.Level) bool {
-	return h.json.Enabled(ctx, level)
+	slog.Handler
 }
 
 func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 	r.Time = time.Unix(0, int64(r.Time.Sub(h.start)))
-	return h.json.Handle(ctx, r)
+	return h.Handler.Handle(ctx, r)
 }
 
 func (h *handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return &handler{start: h.start, json: h.json.WithAttrs(attrs)}
+	return &handler{start: h.start, Handler: h.Handler.WithAttrs(attrs)}
 }
 
 func (h *handler) WithGroup(name string) slog.Handler {
-	return &handler{start: h.start, json: h.json.WithGroup(name)}
+	return &handler{start: h.start, Handler: h.Handler.WithGroup(name)}
 }
 
 // rename gives the JSON handler's own keys their names in the trace, and prints values that have a String method, such
@@ -92,4 +84,72 @@ func rename(groups []string, a slog.Attr) slog.Attr {
 		return slog.String(a.Key, v.String())
 	}
 	return a
+}
+
+const (
+	// bufferSize bounds the text waiting to be written, in bytes.
+	bufferSize = 256 << 10
+	// flushAfter bounds the age of a buffered line, so that whoever follows the file, or finds it after a kill, misses
+	// only the last moment.
+	flushAfter = 200 * time.Millisecond
+)
+
+// lines is a buffered writer that flushes itself. After an error it drops everything: losing the trace must not disturb the
+// program. Safe for concurrent use.
+type lines struct {
+	mu  sync.Mutex
+	w   io.Writer
+	buf *bufio.Writer // keeps its first error
+	// flushTimer flushes the oldest buffered line.
+	flushTimer *time.Timer
+	closed     bool
+	// err is the result of Close.
+	err error
+}
+
+// Write writes one whole line.
+func (l *lines) Write(line []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return len(line), nil
+	}
+	if l.flushTimer == nil {
+		l.flushTimer = time.AfterFunc(flushAfter, func() { _ = l.Flush() }) // Close returns the error
+	}
+	_, _ = l.buf.Write(line) // Close returns the error
+	return len(line), nil
+}
+
+// Flush writes out what is buffered and returns the first error so far.
+func (l *lines) Flush() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.flush()
+}
+
+func (l *lines) flush() error {
+	if l.flushTimer != nil {
+		l.flushTimer.Stop()
+		l.flushTimer = nil
+	}
+	if l.closed {
+		return l.err
+	}
+	return l.buf.Flush()
+}
+
+// Close flushes the trace and returns the first error of the whole run, so that an incomplete trace does not pass for a
+// complete one. Later records are dropped.
+func (l *lines) Close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed {
+		return l.err
+	}
+	l.err, l.closed = l.flush(), true
+	if c, ok := l.w.(io.Closer); ok {
+		l.err = cmp.Or(l.err, c.Close())
+	}
+	return l.err
 }

@@ -19,10 +19,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// readLimit bounds receiving a request; writeLimit bounds sending an answer, or one line of a stream.
+// readTimeout bounds receiving a request; writeTimeout bounds sending an answer, or one line of a stream.
 const (
-	readLimit  = 30 * time.Second
-	writeLimit = 30 * time.Second
+	readTimeout  = 30 * time.Second
+	writeTimeout = 30 * time.Second
 )
 
 // maxConns bounds the connections of a server. Each needs memory and a file descriptor before its peer has shown a token.
@@ -31,7 +31,7 @@ const maxConns = 256
 // NewServer makes a server with limits, so that slow or many clients cannot tie it up. A TLS handshake has the same timeout as a request's header.
 func NewServer(handler http.Handler) *http.Server {
 	server := &http.Server{
-		Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readLimit, WriteTimeout: writeLimit,
+		Handler: handler, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: readTimeout, WriteTimeout: writeTimeout,
 		IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
 	}
 	connlimit.Set(server, maxConns)
@@ -61,9 +61,9 @@ func Serve(server *http.Server, listen string, failed func(err error)) (addr str
 	}, nil
 }
 
-// Extend moves the write deadline, so that the handler has limit for its work, plus the usual time for sending the answer.
+// Extend moves the write deadline, so that the handler has the given time for its work, plus the usual time for sending the answer.
 func Extend(w http.ResponseWriter, limit time.Duration) {
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + writeLimit)) // on failure the usual limit stays
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(limit + writeTimeout)) // on failure the usual limit stays
 }
 
 // FieldError is a bad field in a request.
@@ -81,11 +81,11 @@ func (e *FieldError) Error() string {
 	return fmt.Sprintf("%s: %v: %s", e.Field, e.Value, e.Why)
 }
 
-// Callers says whom a server serves besides programs on this machine.
+// Callers says which callers a server accepts in addition to programs on this machine.
 type Callers struct {
 	// AnyHost accepts every Host header.
 	AnyHost bool
-	// OwnPage accepts requests of a page that came from this very address.
+	// OwnPage accepts requests from a page that was loaded from the server's own address.
 	OwnPage bool
 }
 

@@ -303,7 +303,7 @@ func TestVerifyFindsEveryKindOfLoss(t *testing.T) {
 }
 
 // A loss that a later write has covered up is still a loss: each write checks its predecessor.
-func TestWriterMeetsALossThatItCoversUp(t *testing.T) {
+func TestAWriterReportsALossThatItOverwrites(t *testing.T) {
 	c := newCluster(t)
 	clients := []*kvclient.Client{c.client()}
 	corpus := corpusOf(1)

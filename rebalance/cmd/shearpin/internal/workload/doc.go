@@ -1,4 +1,4 @@
-// Package workload plays the applications that use a cluster during a rebalance, and can tell afterwards whether the
+// Package workload simulates the applications that use a cluster during a rebalance, and can tell afterwards whether the
 // cluster kept every write that it acknowledged.
 //
 // Documents are numbered. [Content] derives the key and value of every version of every document from a seed, so that

@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
@@ -34,11 +35,11 @@ type Entry struct {
 
 func (j *Journal) newKey() string { return fmt.Sprint("journal-", j.keys.Add(1)) }
 
-// attemptLimit bounds one write, so that a frozen node holds up no writer for long.
-const attemptLimit = time.Second
+// attemptTimeout bounds one write, so that a frozen node holds up no writer for long.
+const attemptTimeout = time.Second
 
 func (j *Journal) write(ctx context.Context, client *kvclient.Client, key string, durable bool) error {
-	ctx, cancel := context.WithTimeout(ctx, attemptLimit)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	set := client.Set
 	if durable {
@@ -59,7 +60,7 @@ func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func
 	var writers sync.WaitGroup
 	for _, durable := range []bool{false, true} {
 		writers.Go(func() {
-			ticks := time.NewTicker(5 * pace)
+			ticks := time.NewTicker(5 * writeInterval)
 			defer ticks.Stop()
 			for ctx.Err() == nil {
 				_ = j.write(ctx, client, j.newKey(), durable) // a failed write wasn't acknowledged, so it isn't checked
@@ -73,10 +74,10 @@ func (j *Journal) Start(ctx context.Context, client *kvclient.Client) (stop func
 	}
 }
 
-// A sweep has sweepers writes in flight, and repeats a failed one after sweepPause.
+// A sweep has up to sweepConcurrency writes in flight, and repeats a failed one after sweepRetryDelay.
 const (
-	sweepers   = 16
-	sweepPause = 50 * time.Millisecond
+	sweepConcurrency = 16
+	sweepRetryDelay  = 50 * time.Millisecond
 )
 
 // Sweep writes until each vbucket has acknowledged a new write.
@@ -86,26 +87,24 @@ func (j *Journal) Sweep(ctx context.Context, client *kvclient.Client, durable bo
 		return err
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(sweepers)
+	group.SetLimit(sweepConcurrency)
 	for seen := map[uint16]bool{}; len(seen) < m.VBuckets(); {
 		key := j.newKey()
 		if vb := m.VBucketOf(key); !seen[vb] {
 			seen[vb] = true
-			group.Go(func() error { return j.insist(ctx, client, key, durable) })
+			group.Go(func() error { return j.writeUntilAcked(ctx, client, key, durable) })
 		}
 	}
 	return group.Wait()
 }
 
-func (j *Journal) insist(ctx context.Context, client *kvclient.Client, key string, durable bool) error {
+func (j *Journal) writeUntilAcked(ctx context.Context, client *kvclient.Client, key string, durable bool) error {
 	for {
 		err := j.write(ctx, client, key, durable)
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-time.After(sweepPause):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, sweepRetryDelay) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
@@ -118,7 +117,7 @@ func (j *Journal) Audit(ctx context.Context, client *kvclient.Client) (all, lost
 	j.mu.Unlock()
 	gone := make([]bool, len(all))
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(sweepers)
+	group.SetLimit(sweepConcurrency)
 	for i, entry := range all {
 		group.Go(func() error {
 			_, err := client.Get(ctx, entry.Key)

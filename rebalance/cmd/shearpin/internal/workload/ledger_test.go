@@ -13,7 +13,7 @@ import (
 
 func version(v uint32) workload.Found { return workload.Found{Exists: true, Known: true, Version: v} }
 
-func TestWhatADocumentMayHold(t *testing.T) {
+func TestOnlyAcknowledgedOrLaterSentVersionsAreAccepted(t *testing.T) {
 	absent, alien := workload.Found{}, workload.Found{Exists: true}
 	for name, tc := range map[string]struct {
 		acked, sent uint32

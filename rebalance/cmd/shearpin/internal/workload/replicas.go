@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -14,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// answerLimit is how long a node may take to describe its copies.
-const answerLimit = 10 * time.Second
+// statsTimeout is how long a node may take to describe its copies.
+const statsTimeout = 10 * time.Second
 
 // Node is a node's name and address.
 type Node struct{ Name, Addr string }
@@ -55,11 +56,11 @@ func VerifyReplicas(ctx context.Context, nodes []Node, credentials kv.Credential
 		clients[node.Name] = client
 	}
 
-	// Each round gets a little more time than ctx has, so that a deadline does not cost the result of the last one.
+	// A round isn't cancelled with ctx, so that the result of the last round survives the deadline.
 	var backoff timing.Backoff
 	open := pairs(chains)
 	for {
-		mismatches, still, err := look(context.WithoutCancel(ctx), clients, open)
+		mismatches, still, err := compareAll(context.WithoutCancel(ctx), clients, open)
 		if err != nil {
 			return nil, fmt.Errorf("compare replicas: %w", err)
 		}
@@ -89,12 +90,12 @@ func pairs(chains [][]string) []pair {
 	return all
 }
 
-// lookAt is how many pairs are compared at once.
-const lookAt = 32
+// compareConcurrency is how many pairs are compared at once.
+const compareConcurrency = 32
 
-// look compares all pairs once and returns those that differ. Each request has its own time limit, because nodes with
+// compareAll compares all pairs once and returns those that differ. Each request has its own time limit, because nodes with
 // millions of documents need a while for all of them.
-func look(ctx context.Context, clients map[string]*kv.Client, all []pair) (differ []Mismatch, still []pair, err error) {
+func compareAll(ctx context.Context, clients map[string]*kv.Client, all []pair) (differ []Mismatch, still []pair, err error) {
 	states := make(map[string]map[uint16]kv.VBucketInfo)
 	for name, client := range clients {
 		if states[name], err = statesOf(ctx, client); err != nil {
@@ -103,7 +104,7 @@ func look(ctx context.Context, clients map[string]*kv.Client, all []pair) (diffe
 	}
 	reasons := make([]string, len(all))
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(lookAt)
+	group.SetLimit(compareConcurrency)
 	for i, p := range all {
 		want := mcbp.VBucketReplica
 		if p.replica == p.active {
@@ -116,8 +117,7 @@ func look(ctx context.Context, clients map[string]*kv.Client, all []pair) (diffe
 		if p.replica == p.active {
 			continue
 		}
-		group.Go(func() error {
-			var err error
+		group.Go(func() (err error) {
 			reasons[i], err = compare(ctx, clients, p)
 			return err
 		})
@@ -135,7 +135,7 @@ func look(ctx context.Context, clients map[string]*kv.Client, all []pair) (diffe
 }
 
 func statesOf(ctx context.Context, client *kv.Client) (map[uint16]kv.VBucketInfo, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	return client.VBuckets(ctx)
 }
@@ -167,7 +167,7 @@ type digest struct {
 
 // digestOf reads the stat group vbucket-digest, an extension of the embedded node.
 func digestOf(ctx context.Context, client *kv.Client, vb uint16) (digest, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerLimit)
+	ctx, cancel := context.WithTimeout(ctx, statsTimeout)
 	defer cancel()
 	var d digest
 	var bad error
@@ -183,10 +183,8 @@ func digestOf(ctx context.Context, client *kv.Client, vb uint16) (digest, error)
 		}
 	})
 	switch {
-	case err != nil:
-		return d, fmt.Errorf("digest of vb %d: %w", vb, err)
-	case bad != nil:
-		return d, fmt.Errorf("digest of vb %d: %w", vb, bad)
+	case err != nil || bad != nil:
+		return d, fmt.Errorf("digest of vb %d: %w", vb, cmp.Or(err, bad))
 	case seen != 2:
 		return d, fmt.Errorf("digest of vb %d: incomplete answer", vb)
 	}

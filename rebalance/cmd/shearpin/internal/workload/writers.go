@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -12,17 +11,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// pace is the time between the writes of one writer. Writers are there to be disturbed by the rebalance, not to compete
+// writeInterval is the time between the writes of one writer. Writers are there to be disturbed by the rebalance, not to compete
 // with it for the CPU.
-const pace = time.Millisecond
+const writeInterval = time.Millisecond
 
 // Writers keep updating documents until they are stopped. Each document has exactly one writer.
 type Writers struct {
 	stop  context.CancelFunc
 	group *errgroup.Group
-
-	stopped sync.Once
-	err     error
 }
 
 // StartWriters starts one writer per client. Writer i of n updates the documents whose number is i modulo n, in an
@@ -33,13 +29,11 @@ func StartWriters(ctx context.Context, clients []*kvclient.Client, corpus *Corpu
 	for i, client := range clients {
 		draw := rand.New(rand.NewPCG(seed, uint64(i)))
 		group.Go(func() error {
-			ticks := time.NewTicker(pace)
+			ticks := time.NewTicker(writeInterval)
 			defer ticks.Stop()
 			mine := (corpus.Ledger.Docs() - i + len(clients) - 1) / len(clients)
 			for {
 				select {
-				case <-ctx.Done():
-					return nil
 				case <-stopping.Done():
 					return nil
 				case <-ticks.C:
@@ -54,11 +48,8 @@ func StartWriters(ctx context.Context, clients []*kvclient.Client, corpus *Corpu
 	return &Writers{stop: stop, group: group}
 }
 
-// Stop waits for the writes in progress, at most the limit of one write, and returns the first error of any writer.
+// Stop waits for the writes in progress, which time out after writeTimeout, and returns the first error of any writer.
 func (w *Writers) Stop() error {
-	w.stopped.Do(func() {
-		w.stop()
-		w.err = w.group.Wait()
-	})
-	return w.err
+	w.stop()
+	return w.group.Wait()
 }

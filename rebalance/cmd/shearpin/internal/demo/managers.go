@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // KillLeader kills the manager that leads, in the middle of the rebalance. A standby finishes it.
 const KillLeader = "kill-leader"
 
-// leadLimit is how long the cluster may be without a leader.
-const leadLimit = 60 * time.Second
+// electionTimeout is how long the cluster may be without a leader.
+const electionTimeout = 60 * time.Second
 
 // etcdSource is where the source of etcd's server is in a checkout.
 const etcdSource = "rebalance/cmd/shearpin/etcd"
@@ -36,8 +37,8 @@ func (d *Demo) startEtcd(ctx context.Context, site *processes.Site) error {
 		program = filepath.Join(site.Dir(), "etcd")
 		build := exec.CommandContext(ctx, "go", "build", "-o", program, ".") //nolint:gosec // into our own folder
 		build.Dir = source
-		if said, err := build.CombinedOutput(); err != nil {
-			return fmt.Errorf("go build: %w: %s", err, said)
+		if fields, err := build.CombinedOutput(); err != nil {
+			return fmt.Errorf("go build: %w: %s", err, fields)
 		}
 	}
 	program, err := filepath.Abs(program) // etcd runs in another directory
@@ -65,7 +66,7 @@ func findSource() (string, error) {
 }
 
 // startManagers starts several managers, one of which becomes the leader.
-func (s *separate) startManagers(ctx context.Context) error {
+func (s *multiProcess) startManagers(ctx context.Context) error {
 	for i := range s.opts.Managers {
 		manager, err := s.processes.StartManager(ctx, fmt.Sprintf("m%d", i), processes.InEtcd)
 		if err != nil {
@@ -77,15 +78,15 @@ func (s *separate) startManagers(ctx context.Context) error {
 }
 
 // killLeader kills the leader, and waits until another manager leads.
-func (s *separate) killLeader(ctx context.Context) error {
+func (s *multiProcess) killLeader(ctx context.Context) error {
 	s.manager.Kill()
 	s.client.Close()
 	return s.awaitLeader(ctx)
 }
 
 // awaitLeader finds the leader, which is the only manager that accepts commands.
-func (s *separate) awaitLeader(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, leadLimit, fmt.Errorf("no manager led within %v", leadLimit))
+func (s *multiProcess) awaitLeader(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, electionTimeout, fmt.Errorf("no manager led within %v", electionTimeout))
 	defer cancel()
 	for {
 		for _, m := range s.managers {
@@ -96,9 +97,7 @@ func (s *separate) awaitLeader(ctx context.Context) error {
 			}
 			api.Close()
 		}
-		select {
-		case <-time.After(resumePause):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, pollInterval) {
 			return context.Cause(ctx)
 		}
 	}

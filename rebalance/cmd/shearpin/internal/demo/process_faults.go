@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // Faults of whole processes.
@@ -29,22 +30,22 @@ const (
 )
 
 const (
-	// resumeLimit is how long the second manager may take to resume the rebalance.
-	resumeLimit = 60 * time.Second
-	// resumePause is the interval at which the demo polls for the resumed rebalance.
-	resumePause = 20 * time.Millisecond
-	// latest is the largest fraction of the moves that may be done when a process is lost. The seed determines the actual fraction.
-	latest = 0.7
-	// stepLimit is how long a manager that was replaced may take to notice that, and to exit.
-	stepLimit = 30 * time.Second
+	// resumeTimeout is how long the second manager may take to resume the rebalance.
+	resumeTimeout = 60 * time.Second
+	// pollInterval is the interval at which the demo polls for the resumed rebalance.
+	pollInterval = 20 * time.Millisecond
+	// maxFaultFraction is the largest fraction of the moves that may be done when a process is lost. The seed determines the actual fraction.
+	maxFaultFraction = 0.7
+	// stepDownTimeout is how long a manager that was replaced may take to notice that, and to exit.
+	stepDownTimeout = 30 * time.Second
 )
 
 // replacement describes how the second manager took over.
 type replacement struct {
 	// gap is the time from the loss of the first manager to the second one's rebalance.
 	gap time.Duration
-	// stepped means that a frozen manager exited by itself after it had woken up.
-	stepped bool
+	// steppedDown means that a frozen manager exited by itself after it had woken up.
+	steppedDown bool
 	// restarts is how often replications were restarted, as their agents count it.
 	restarts int
 	// leaders are the managers that led before and after, and leaderless is how long nobody did.
@@ -53,8 +54,8 @@ type replacement struct {
 }
 
 // replaceManager begins a rebalance, replaces the manager in the middle of it, and waits until the second one has finished it.
-func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *separate) error {
-	id, at, err := d.beginTo(ctx, s)
+func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *multiProcess) error {
+	id, at, err := d.rebalanceUntilFault(ctx, s)
 	if err != nil {
 		return err
 	}
@@ -64,7 +65,7 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *separa
 		err = s.killLeader(ctx)
 	} else {
 		d.step("%s after %d of %d moves, starting a second manager", d.opts.Fault, at.MovesDone, at.MovesPlanned)
-		err = s.succeed(ctx, d.opts.Fault == FreezeManager)
+		err = s.startSuccessor(ctx, d.opts.Fault == FreezeManager)
 	}
 	if err != nil {
 		return err
@@ -73,14 +74,14 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *separa
 	if d.opts.Fault == KillLeader {
 		d.step("%s leads, after %.1f s without a leader", s.manager.Name, seen.replaced.leaderless.Seconds())
 	}
-	d.news.next(ctx)
+	d.eventLog.next(ctx)
 	d.showPage()
 
 	moves := d.moves("rebalance goes on")
-	second, err := s.resumed(ctx, id, func(p rebalance.Progress) {
+	second, err := s.followResumed(ctx, id, func(p rebalance.Progress) {
 		moves.show(p)
 		if p.MovesDone > 0 {
-			s.wake()
+			s.thaw()
 		}
 	})
 	moves.end()
@@ -95,20 +96,19 @@ func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *separa
 	seen.replaced.gap = second.Started.Sub(lost)
 	if s.frozen != nil {
 		d.step("waiting for the first manager to notice")
-		seen.replaced.stepped = s.stepped(ctx)
+		seen.replaced.steppedDown = s.awaitStepDown(ctx)
 	}
 	seen.replaced.restarts, err = s.processes.Restarts(ctx)
 	return err
 }
 
 // killAgent begins a rebalance, kills the agent of one of its nodes in the middle of it, and returns when the rebalance was reported.
-func (d *Demo) killAgent(ctx context.Context, seen *observations, s *separate) error {
-	id, at, err := d.beginTo(ctx, s)
+func (d *Demo) killAgent(ctx context.Context, seen *observations, s *multiProcess) error {
+	id, at, err := d.rebalanceUntilFault(ctx, s)
 	if err != nil {
 		return err
 	}
-	kept, nodes := d.opts.kept(), s.processes.Nodes()
-	node := nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
+	node := s.victim()
 	d.step("%s of %s after %d of %d moves, starting it again", d.opts.Fault, node.Member.Name, at.MovesDone, at.MovesPlanned)
 	seen.fault = &fault.Record{Kind: lostAgent, Consumer: node.Member.Name, At: time.Now()}
 	node.Agent.Kill()
@@ -122,27 +122,33 @@ func (d *Demo) killAgent(ctx context.Context, seen *observations, s *separate) e
 	return err
 }
 
-// beginTo begins a rebalance, and returns in the middle of it.
-func (d *Demo) beginTo(ctx context.Context, s *separate) (id string, at rebalance.Progress, err error) {
+// victim returns the node that a fault hits: the last of those that hold data after the rebalance.
+func (s *multiProcess) victim() *processes.Node {
+	kept, nodes := s.opts.kept(), s.processes.Nodes()
+	return nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
+}
+
+// rebalanceUntilFault begins a rebalance, and returns in the middle of it.
+func (d *Demo) rebalanceUntilFault(ctx context.Context, s *multiProcess) (id string, at rebalance.Progress, err error) {
 	d.step("rebalancing to %s", advice.And(d.opts.kept()))
 	if id, err = s.begin(ctx, d.opts.kept()); err != nil {
 		return "", at, err
 	}
 	moves := d.moves("rebalance")
 	defer moves.end()
-	at, err = s.until(ctx, id, rand.New(rand.NewPCG(d.opts.Seed, 0)).Float64()*latest, moves.show)
+	at, err = s.followUntil(ctx, id, rand.New(rand.NewPCG(d.opts.Seed, 0)).Float64()*maxFaultFraction, moves.show)
 	return id, at, err
 }
 
-// until shows the progress of a rebalance until this share of its moves are done.
-func (s *separate) until(ctx context.Context, id string, share float64, shown func(rebalance.Progress)) (at rebalance.Progress, err error) {
+// followUntil shows the progress of a rebalance until this share of its moves are done.
+func (s *multiProcess) followUntil(ctx context.Context, id string, share float64, progressed func(rebalance.Progress)) (at rebalance.Progress, err error) {
 	following, stop := context.WithCancel(ctx)
 	defer stop()
 	report, err := s.follow(following, id, func(p rebalance.Progress) {
 		if following.Err() != nil {
 			return
 		}
-		shown(p)
+		progressed(p)
 		if at = p; p.MovesPlanned > 0 && float64(p.MovesDone) >= share*float64(p.MovesPlanned) {
 			stop()
 		}
@@ -156,8 +162,8 @@ func (s *separate) until(ctx context.Context, id string, share float64, shown fu
 	return at, err
 }
 
-// succeed replaces the manager. A frozen manager still holds the store's lock, so the next one gets a copy.
-func (s *separate) succeed(ctx context.Context, freeze bool) error {
+// startSuccessor replaces the manager. A frozen manager still holds the store's lock, so the next one gets a copy.
+func (s *multiProcess) startSuccessor(ctx context.Context, freeze bool) error {
 	store := processes.DefaultStore
 	if freeze {
 		s.frozen = s.manager
@@ -184,45 +190,42 @@ func (s *separate) succeed(ctx context.Context, freeze bool) error {
 	return nil
 }
 
-// wake resumes a frozen manager.
-func (s *separate) wake() {
+// thaw resumes a frozen manager.
+func (s *multiProcess) thaw() {
 	if s.frozen != nil {
-		_ = s.frozen.Thaw() // can't fail: the process exists until stepped has waited for it
+		_ = s.frozen.Thaw() // can't fail: the process exists until awaitStepDown has waited for it
 	}
 }
 
-// stepped wakes the frozen manager, and reports whether it has ended by itself.
-func (s *separate) stepped(ctx context.Context) bool {
-	s.wake()
-	limit := time.NewTimer(stepLimit)
-	defer limit.Stop()
+// awaitStepDown wakes the frozen manager, and reports whether it has ended by itself.
+func (s *multiProcess) awaitStepDown(ctx context.Context) bool {
+	s.thaw()
 	select {
 	case <-s.frozen.Ended():
 		return true
-	case <-limit.C:
+	case <-time.After(stepDownTimeout):
 	case <-ctx.Done():
 	}
 	return false
 }
 
-// resumed shows the progress of the rebalance that resumes an interrupted one, and returns its report.
-func (s *separate) resumed(ctx context.Context, id string, shown func(rebalance.Progress)) (*rebalance.Report, error) {
+// followResumed shows the progress of the rebalance that resumes an interrupted one, and returns its report.
+func (s *multiProcess) followResumed(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	late := time.AfterFunc(resumeLimit, func() {
-		cancel(fmt.Errorf("the second manager did not resume the rebalance within %v", resumeLimit))
+	late := time.AfterFunc(resumeTimeout, func() {
+		cancel(fmt.Errorf("the second manager did not resume the rebalance within %v", resumeTimeout))
 	})
 	defer late.Stop()
 	for {
 		report, err := s.follow(ctx, client.Current, func(p rebalance.Progress) {
 			late.Stop()
-			shown(p)
+			progressed(p)
 		})
 		if report != nil {
 			return report, nil
 		}
-		var problem *client.Problem
-		if !errors.As(err, &problem) || problem.Code != client.CodeNoRebalance {
+		if problem, ok := errors.AsType[*client.Problem](err); !ok || problem.Code != client.CodeNoRebalance {
 			return nil, err
 		}
 		reports, err := s.client.Reports(ctx) // the rebalance may have finished between two polls
@@ -234,9 +237,7 @@ func (s *separate) resumed(ctx context.Context, id string, shown func(rebalance.
 				return &report, nil
 			}
 		}
-		select {
-		case <-time.After(resumePause):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, pollInterval) {
 			return nil, context.Cause(ctx)
 		}
 	}

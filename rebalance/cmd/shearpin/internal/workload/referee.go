@@ -10,15 +10,15 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Referee watches that no vbucket has two actives.
+// Referee polls the nodes to check that no vbucket has two actives.
 type Referee struct {
 	stop   context.CancelFunc
 	group  sync.WaitGroup
-	nodes  []refereed
+	nodes  []polledNode
 	double []TwoActives
 }
 
-type refereed struct {
+type polledNode struct {
 	name    string
 	session *kv.Session
 }
@@ -33,24 +33,24 @@ func (t TwoActives) String() string {
 	return fmt.Sprintf("vb %d on %s and %s", t.VB, t.First, t.Second)
 }
 
-// refereePause is the interval between polls of all nodes.
-const refereePause = 100 * time.Millisecond
+// pollInterval is the interval between polls of all nodes.
+const pollInterval = 100 * time.Millisecond
 
-// StartReferee begins to ask the nodes, which need not have the bucket yet.
+// StartReferee starts polling the nodes, which need not have the bucket yet.
 func StartReferee(ctx context.Context, nodes []Node, credentials kv.Credentials, bucket string) *Referee {
 	ctx, stop := context.WithCancel(ctx)
 	r := &Referee{stop: stop}
 	for _, node := range nodes {
 		endpoint := kv.Endpoint{Node: node.Name, Addr: node.Addr, Credentials: credentials}
-		r.nodes = append(r.nodes, refereed{node.Name, kv.NewSession(endpoint, bucket, nil)})
+		r.nodes = append(r.nodes, polledNode{node.Name, kv.NewSession(endpoint, bucket, nil)})
 	}
 	r.group.Go(func() {
-		ticks := time.NewTicker(refereePause)
+		ticks := time.NewTicker(pollInterval)
 		defer ticks.Stop()
 		for {
 			select {
 			case <-ticks.C:
-				r.look(ctx)
+				r.poll(ctx)
 			case <-ctx.Done():
 				return
 			}
@@ -59,8 +59,8 @@ func StartReferee(ctx context.Context, nodes []Node, credentials kv.Credentials,
 	return r
 }
 
-// look polls all nodes twice. A vbucket has two actives if one node reports it as active between two such reports from another node.
-func (r *Referee) look(ctx context.Context) {
+// poll polls all nodes twice. A vbucket has two actives if one node reports it as active between two such reports from another node.
+func (r *Referee) poll(ctx context.Context) {
 	before := make([]map[uint16]bool, len(r.nodes))
 	for i, node := range r.nodes {
 		before[i] = node.actives(ctx)
@@ -88,7 +88,7 @@ func (r *Referee) look(ctx context.Context) {
 }
 
 // actives are the vbuckets for which the node is active; none if it does not answer.
-func (n refereed) actives(ctx context.Context) map[uint16]bool {
+func (n polledNode) actives(ctx context.Context) map[uint16]bool {
 	actives := map[uint16]bool{}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -112,7 +112,7 @@ func (n refereed) actives(ctx context.Context) map[uint16]bool {
 func (r *Referee) Stop(ctx context.Context) []TwoActives {
 	r.stop()
 	r.group.Wait()
-	r.look(context.WithoutCancel(ctx))
+	r.poll(context.WithoutCancel(ctx))
 	for _, node := range r.nodes {
 		_ = node.session.Close() // polling has stopped
 	}

@@ -3,15 +3,14 @@ package demo
 import (
 	"context"
 	"fmt"
-	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // KillNode kills an engine after the rebalance, later starts it again, and leaves the rest to automatic failover.
@@ -20,8 +19,8 @@ const KillNode = "kill-node"
 // healing are the demo's settings, which are much shorter than the defaults.
 var healing = rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1, RebuildAfter: 2, AddBackAfter: 1}
 
-// lastMoments is how long before the kill a plain write may have been acknowledged, and still be lost.
-const lastMoments = time.Second
+// lossWindow is how long before the kill a plain write may have been acknowledged, and still be lost.
+const lossWindow = time.Second
 
 // Healing describes how the cluster recovered from the loss of a node.
 type Healing struct {
@@ -35,12 +34,12 @@ type Healing struct {
 	PlainWrites   int `json:"plain_writes"`
 	PlainLost     int `json:"plain_lost"`
 
-	// broken counts the lost writes that should have survived.
-	broken int
+	// wronglyLost counts the lost writes that should have survived.
+	wronglyLost int
 }
 
 // killNode kills and restarts a node, and waits until it has its vbuckets again.
-func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) error {
+func (d *Demo) killNode(ctx context.Context, seen *observations, s *multiProcess) error {
 	d.step("turning automatic failover on: after %v, a rebuild %v later, and add-back after %v",
 		healing.After.Duration(), healing.RebuildAfter.Duration(), healing.AddBackAfter.Duration())
 	if _, err := s.client.SetAutoFailover(ctx, healing); err != nil {
@@ -52,8 +51,7 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) er
 	if err := journal.Sweep(ctx, d.clients[1], true); err != nil { // ensures that every replica has all earlier writes
 		return err
 	}
-	kept, nodes := d.opts.kept(), s.processes.Nodes()
-	victim := nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
+	victim := s.victim()
 	h := &Healing{Node: victim.Member.Name}
 	d.step("killing the engine of %s under plain and durable writes", h.Node)
 	killed := time.Now()
@@ -93,20 +91,24 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *separate) er
 }
 
 func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
-	durable := func(entries []workload.Entry) int {
-		return len(slices.DeleteFunc(slices.Clone(entries), func(e workload.Entry) bool { return !e.Durable }))
-	}
-	h.DurableWrites, h.DurableLost = durable(all), durable(lost)
-	h.PlainWrites, h.PlainLost = len(all)-h.DurableWrites, len(lost)-h.DurableLost
-	for _, e := range lost {
-		if e.Durable || e.At.Sub(killed).Abs() > lastMoments {
-			h.broken++
+	for _, e := range all {
+		if e.Durable {
+			h.DurableWrites++
 		}
 	}
+	for _, e := range lost {
+		if e.Durable {
+			h.DurableLost++
+		}
+		if e.Durable || e.At.Sub(killed).Abs() > lossWindow {
+			h.wronglyLost++
+		}
+	}
+	h.PlainWrites, h.PlainLost = len(all)-h.DurableWrites, len(lost)-h.DurableLost
 }
 
 // awaitHealing waits until reached is true for the state of automatic failover, and returns the timeline so far.
-func awaitHealing(ctx context.Context, s *separate, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
+func awaitHealing(ctx context.Context, s *multiProcess, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
 	for {
 		status, err := s.client.Status(ctx)
 		if err != nil {
@@ -115,9 +117,7 @@ func awaitHealing(ctx context.Context, s *separate, reached func(*rebalance.Auto
 		if len(status.Incidents) > 0 && reached(status.AutoFailover) {
 			return status.Incidents[0], nil
 		}
-		select {
-		case <-time.After(repairPause):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, repairInterval) {
 			return cluster.Incident{}, context.Cause(ctx)
 		}
 	}

@@ -6,10 +6,10 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // AwaitUpdate waits until the running daemon accepts all of its passwords, and rejects a former one unless that is empty. trusted must only accept the
@@ -17,22 +17,20 @@ import (
 func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former string) error {
 	var missing error
 	for {
-		err := c.updated(ctx, trusted, former)
+		err := c.checkUpdated(ctx, trusted, former)
 		if err == nil {
 			return nil
 		}
 		if ctx.Err() == nil { // otherwise the previous error says more
 			missing = err
 		}
-		select {
-		case <-time.After(retryInterval):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, retryInterval) {
 			return fmt.Errorf("the engine is not up to date; check that it and its agent are running: %w", cmp.Or(missing, err))
 		}
 	}
 }
 
-func (c *Config) updated(ctx context.Context, trusted *tls.Config, former string) error {
+func (c *Config) checkUpdated(ctx context.Context, trusted *tls.Config, former string) error {
 	logIn := func(password string) error {
 		// An unspecified address connects to this machine.
 		at := kv.Endpoint{Node: "the engine", Addr: cmp.Or(c.System, c.Listen), TLS: trusted, Credentials: kv.Credentials{User: c.User, Password: password}}

@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// writeLimit bounds one write with all its attempts. No step of a rebalance leaves a vbucket without an active for that
+// writeTimeout bounds one write with all its attempts. No step of a rebalance leaves a vbucket without an active for that
 // long, so a slower write is a failure of the cluster.
-const writeLimit = 30 * time.Second
+const writeTimeout = 30 * time.Second
 
 // Corpus is the set of documents and what is known about them.
 type Corpus struct {
@@ -35,23 +35,23 @@ func NewCorpus(content Content, docs int) *Corpus {
 // write sends the next version of doc until it is acknowledged. Only one write of a document may run at a time.
 func (c *Corpus) write(ctx context.Context, client *kvclient.Client, doc int) error {
 	version, cas := c.Ledger.Begin(doc)
-	return c.insist(ctx, client, doc, version, cas, false)
+	return c.writeUntilAcked(ctx, client, doc, version, cas, false)
 }
 
-// insist sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered means that it has been sent before, and its outcome is unknown.
-func (c *Corpus) insist(ctx context.Context, client *kvclient.Client, doc int, version uint32, cas uint64, unanswered bool) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, writeLimit, errNoAnswer)
+// writeUntilAcked sends a version of doc, from [Ledger.Begin], until it is acknowledged. unanswered means that it has been sent before, and its outcome is unknown.
+func (c *Corpus) writeUntilAcked(ctx context.Context, client *kvclient.Client, doc int, version uint32, cas uint64, unanswered bool) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, writeTimeout, errNoAnswer)
 	defer cancel()
 	key, value := c.Content.Key(doc), c.Content.Value(doc, version)
 	var backoff timing.Backoff
 	for ; ; backoff.Wait(ctx) {
 		newCAS, err := put(ctx, client, key, value, cas)
-		var silence *kvclient.UnansweredError
+		_, noAnswer := errors.AsType[*kvclient.UnansweredError](err)
 		switch {
 		case err == nil:
 			c.Ledger.Ack(doc, version, newCAS)
 			return nil
-		case errors.As(err, &silence):
+		case noAnswer:
 			unanswered = true
 		case errors.Is(err, mcbp.StatusKeyExists), errors.Is(err, mcbp.StatusKeyNotFound):
 			found, foundCAS, err := c.read(ctx, client, doc)
@@ -86,8 +86,8 @@ func put(ctx context.Context, client *kvclient.Client, key string, value []byte,
 	return newCAS, err
 }
 
-// errNoAnswer is the cause when writeLimit runs out.
-var errNoAnswer = fmt.Errorf("not acknowledged within %v", writeLimit)
+// errNoAnswer is the cause when writeTimeout runs out.
+var errNoAnswer = fmt.Errorf("not acknowledged within %v", writeTimeout)
 
 // read reads doc from its active node.
 func (c *Corpus) read(ctx context.Context, client *kvclient.Client, doc int) (found Found, cas uint64, err error) {

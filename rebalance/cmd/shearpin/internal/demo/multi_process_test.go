@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWithoutACheckoutSomebodyHasToNameEtcd(t *testing.T) {
+func TestOutsideACheckoutTheEtcdFlagIsRequired(t *testing.T) {
 	t.Chdir(t.TempDir())
 	_, err := findSource()
 	assert.ErrorIs(t, err, errNoEtcd)
@@ -17,7 +17,8 @@ func TestWithoutACheckoutSomebodyHasToNameEtcd(t *testing.T) {
 func TestLogsOfProcessesAreTraced(t *testing.T) {
 	for line, want := range map[string]string{
 		`{"time":"2026-12-20T13:36:45.5Z","level":"WARN","msg":"bucket_lost","part":"agent","vb":7}`: "2026-12-20T13:36:45.5Z bucket_lost process=n0 said=WARN part=agent vb=7",
-		`time=2026-12-20T13:36:45.500Z level=INFO msg=started`:                                       "2026-12-20T13:36:45.5Z time=2026-12-20T13:36:45.500Z level=INFO msg=started process=n0",
+
+		`time=2026-12-20T13:36:45.500Z level=INFO msg=started`: "2026-12-20T13:36:45.5Z time=2026-12-20T13:36:45.500Z level=INFO msg=started process=n0",
 	} {
 		r := record("n0", []byte(line))
 		said := r.Time.UTC().Format(time.RFC3339Nano) + " " + r.Message

@@ -23,8 +23,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// separate is a cluster whose engines, agents and manager are processes of their own. The demo controls it through the public control API.
-type separate struct {
+// multiProcess is a cluster whose engines, agents and manager are processes of their own. The demo controls it through the public control API.
+type multiProcess struct {
 	opts        Options
 	credentials *kv.Credentials
 	// plan is nil without a fault. The engines consult it through hooks.
@@ -42,7 +42,7 @@ type separate struct {
 }
 
 // prepare makes the folder of the processes.
-func (s *separate) prepare(ctx context.Context) (err error) {
+func (s *multiProcess) prepare(ctx context.Context) (err error) {
 	options := processes.Options{
 		Agents: true, Page: s.opts.Page, Credentials: s.credentials, Debug: s.trace.Enabled(ctx, slog.LevelDebug),
 		Manager: map[string]any{
@@ -63,7 +63,7 @@ func (s *separate) prepare(ctx context.Context) (err error) {
 	return err
 }
 
-func (s *separate) start(ctx context.Context, name string) error {
+func (s *multiProcess) start(ctx context.Context, name string) error {
 	if s.processes == nil {
 		if err := s.prepare(ctx); err != nil {
 			return err
@@ -83,7 +83,7 @@ func (s *separate) start(ctx context.Context, name string) error {
 	return err
 }
 
-func (s *separate) open(ctx context.Context) (err error) {
+func (s *multiProcess) open(ctx context.Context) (err error) {
 	if s.opts.Managers > 1 {
 		return s.startManagers(ctx)
 	}
@@ -93,7 +93,7 @@ func (s *separate) open(ctx context.Context) (err error) {
 	return err
 }
 
-func (s *separate) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
+func (s *multiProcess) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
 	_, err := s.client.CreateBucket(ctx, client.Bucket{
 		Name: config.Name, VBuckets: config.VBuckets, Replicas: &config.Replicas, QuotaBytes: config.QuotaBytes,
 	})
@@ -101,19 +101,19 @@ func (s *separate) createBucket(ctx context.Context, config rebalance.BucketConf
 }
 
 // begin starts a rebalance.
-func (s *separate) begin(ctx context.Context, keep []string) (id string, err error) {
+func (s *multiProcess) begin(ctx context.Context, keep []string) (id string, err error) {
 	started, err := s.client.Rebalance(ctx, client.RebalanceRequest{Keep: keep})
 	return started.ID, err
 }
 
-func (s *separate) rebalance(ctx context.Context, keep []string, shown func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
+func (s *multiProcess) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
 	id, err := s.begin(ctx, keep)
 	if err != nil {
 		return nil, time.Time{}, err
 	}
-	report, err := s.follow(ctx, id, shown)
+	report, err := s.follow(ctx, id, progressed)
 	if err != nil && ctx.Err() != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
 		report, err = s.client.Stop(ctx, id)
 	}
@@ -121,7 +121,7 @@ func (s *separate) rebalance(ctx context.Context, keep []string, shown func(reba
 }
 
 // follow shows the progress of a rebalance until it is reported.
-func (s *separate) follow(ctx context.Context, id string, shown func(rebalance.Progress)) (*rebalance.Report, error) {
+func (s *multiProcess) follow(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	for update, err := range s.client.Follow(ctx, id) {
 		switch {
 		case err != nil:
@@ -131,22 +131,22 @@ func (s *separate) follow(ctx context.Context, id string, shown func(rebalance.P
 		case update.Report != nil:
 			return update.Report, nil
 		case update.Progress != nil:
-			shown(*update.Progress)
+			progressed(*update.Progress)
 		}
 	}
 	return nil, context.Cause(ctx)
 }
 
-func (s *separate) janitor(ctx context.Context) (clean bool, err error) {
+func (s *multiProcess) janitor(ctx context.Context) (clean bool, err error) {
 	report, err := s.client.Janitor(ctx)
 	return err == nil && len(report.Problems) == 0 && report.Fixes() == 0, err
 }
 
-func (s *separate) janitorRuns(ctx context.Context) int {
+func (s *multiProcess) janitorRuns(ctx context.Context) int {
 	if s.client == nil {
 		return 0
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeLimit)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	var metrics strings.Builder
 	if err := s.client.Metrics(ctx, &metrics); err != nil {
@@ -155,9 +155,11 @@ func (s *separate) janitorRuns(ctx context.Context) int {
 	return processes.Sum(metrics.String(), "shearpin_janitor_runs_total")
 }
 
-func (s *separate) chains(ctx context.Context) (vbmap.Map, error) { return s.client.Map(ctx, bucket) }
+func (s *multiProcess) chains(ctx context.Context) (vbmap.Map, error) {
+	return s.client.Map(ctx, bucket)
+}
 
-func (s *separate) nodes() []workload.Node {
+func (s *multiProcess) nodes() []workload.Node {
 	var nodes []workload.Node
 	if s.processes == nil {
 		return nil
@@ -168,11 +170,11 @@ func (s *separate) nodes() []workload.Node {
 	return nodes
 }
 
-func (s *separate) events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
+func (s *multiProcess) events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
 	return s.client.Events(ctx, since, follow)
 }
 
-func (s *separate) close(ctx context.Context) error {
+func (s *multiProcess) close(ctx context.Context) error {
 	var errs []error
 	if s.client != nil {
 		s.client.Close()
@@ -192,7 +194,7 @@ func (s *separate) close(ctx context.Context) error {
 }
 
 // collect copies the processes' logs into the trace. It uses the lowest level, so that old warnings aren't printed after the run.
-func (s *separate) collect(ctx context.Context) {
+func (s *multiProcess) collect(ctx context.Context) {
 	handler := s.trace.Handler()
 	if !handler.Enabled(ctx, slog.LevelDebug) {
 		return
@@ -204,26 +206,26 @@ func (s *separate) collect(ctx context.Context) {
 
 // record reads a line of a log: JSON, or the text of an engine.
 func record(process string, line []byte) slog.Record {
-	said := map[string]any{}
-	if json.Unmarshal(line, &said) != nil {
+	fields := map[string]any{}
+	if json.Unmarshal(line, &fields) != nil {
 		var at string
 		_, _ = fmt.Sscanf(string(line), "time=%s", &at) // a line without a time sorts last
-		said = map[string]any{slog.TimeKey: at, slog.MessageKey: string(line)}
+		fields = map[string]any{slog.TimeKey: at, slog.MessageKey: string(line)}
 	}
-	at, err := time.Parse(time.RFC3339Nano, fmt.Sprint(said[slog.TimeKey]))
+	at, err := time.Parse(time.RFC3339Nano, fmt.Sprint(fields[slog.TimeKey]))
 	if err != nil {
 		at = time.Now()
 	}
-	r := slog.NewRecord(at, slog.LevelDebug, fmt.Sprint(said[slog.MessageKey]), 0)
+	r := slog.NewRecord(at, slog.LevelDebug, fmt.Sprint(fields[slog.MessageKey]), 0)
 	r.AddAttrs(slog.String("process", process))
-	delete(said, slog.TimeKey)
-	delete(said, slog.MessageKey)
-	for _, key := range slices.Sorted(maps.Keys(said)) {
+	delete(fields, slog.TimeKey)
+	delete(fields, slog.MessageKey)
+	for _, key := range slices.Sorted(maps.Keys(fields)) {
 		name := key
 		if key == slog.LevelKey {
 			name = "said"
 		}
-		r.AddAttrs(slog.Any(name, said[key]))
+		r.AddAttrs(slog.Any(name, fields[key]))
 	}
 	return r
 }

@@ -24,9 +24,9 @@ func TestAnEngineIsUpToDateIfItAcceptsExactlyItsPasswords(t *testing.T) {
 	defer func() { require.NoError(t, node.Close()) }()
 
 	require.NoError(t, c.AwaitUpdate(t.Context(), nil, "older"))
-	require.ErrorContains(t, c.updated(t.Context(), nil, "old"), "still accepts")
+	require.ErrorContains(t, c.checkUpdated(t.Context(), nil, "old"), "still accepts")
 	c.Passwords = []string{"new", "newer"}
-	require.ErrorIs(t, c.updated(t.Context(), nil, ""), mcbp.StatusAuthError)
+	require.ErrorIs(t, c.checkUpdated(t.Context(), nil, ""), mcbp.StatusAuthError)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	require.ErrorContains(t, c.AwaitUpdate(ended, nil, ""), "not up to date")
