@@ -89,7 +89,7 @@ func TestDocumentsAreFoundAfterTheyHaveMoved(t *testing.T) {
 	}
 }
 
-func TestAClientThatCannotBeginSaysWhy(t *testing.T) {
+func TestAClientThatCannotGetAMapSaysWhy(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	node := startNode(t, "n0")

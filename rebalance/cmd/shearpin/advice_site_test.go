@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -132,10 +133,21 @@ func (c *troubled) stop() {
 	c.manager = nil
 }
 
+// awaitReady waits until the manager has created its buckets.
+func (c *troubled) awaitReady() {
+	c.t.Helper()
+	api := client.NewSocketClient(c.manager.Socket())
+	defer api.Close()
+	require.EventuallyWithT(c.t, func(t *assert.CollectT) {
+		_, err := api.Ready(c.t.Context())
+		assert.NoError(t, err)
+	}, within, 5*time.Millisecond)
+}
+
 // load writes all documents, which reach all replicas.
 func (c *troubled) load() {
 	c.t.Helper()
-	<-c.manager.Ready()
+	c.awaitReady()
 	var seeds []string
 	for _, node := range c.nodes {
 		seeds = append(seeds, node.Addr())

@@ -77,7 +77,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 		if options.Listener, err = serve.ListenOwner(ctx, path, log.With("part", "agent")); err != nil {
 			return err
 		}
-	} else if file.Open() {
+	} else if file.Unprotected() {
 		log.Warn("agent_open_to_all_users", "part", "agent", "listen", file.Listen, "instead", "listen: unix:/PATH, or peer_tls")
 	}
 	keeper, stopKeeping, err := keepDaemon(file, &options)

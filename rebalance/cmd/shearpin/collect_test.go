@@ -87,7 +87,7 @@ control:
 		require.NoError(t, os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o600))
 	}
 	c.start()
-	<-c.manager.Ready()
+	c.awaitReady()
 
 	endpoint := kv.Endpoint{Node: "n0", Addr: node.Addr(), Credentials: kv.Credentials{User: "manager", Password: password}}
 	api, err := kv.Connect(t.Context(), endpoint, "orders")

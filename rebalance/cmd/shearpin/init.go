@@ -68,8 +68,8 @@ func (c *initCommand) validate() error {
 		c.nodes[i].Agent = addr
 	}
 	for i, node := range c.nodes {
-		if slips := config.Slips(node, c.nodes[:i]); len(slips) > 0 {
-			return badFlag("--node", printable.Text(c.Node[i]), slips[0].Why)
+		if mistakes := config.LikelyMistakes(node, c.nodes[:i]); len(mistakes) > 0 {
+			return badFlag("--node", printable.Text(c.Node[i]), mistakes[0].Why)
 		}
 	}
 	return cmp.Or(checkPath("--config", c.Config), c.validateHosts())

@@ -58,8 +58,8 @@ func (c *nodesAddCommand) run(s streams) int {
 		if err != nil {
 			return err
 		}
-		for _, slip := range config.Slips(c.node, nil) {
-			warnOn(s)(slip.Why)
+		for _, mistake := range config.LikelyMistakes(c.node, nil) {
+			warnOn(s)(mistake.Why)
 		}
 		printAnswer(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {

@@ -81,7 +81,7 @@ func (c *rebalanceCommand) rebalanceOn(cluster *rebalance.Cluster, file *config.
 	ctx, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 	defer cancel()
 	ctx = rebalance.WithOrigin(ctx, rebalance.Origin{Who: fmt.Sprintf("uid %d", os.Getuid()), Reason: c.Reason})
-	if err := serve.Exists(ctx, cluster, file, c.request()); err != nil {
+	if err := serve.CheckBucketsExist(ctx, cluster, file, c.request()); err != nil {
 		return c.status(err, s)
 	}
 	run, err := serve.Begin(ctx, cluster, c.request())

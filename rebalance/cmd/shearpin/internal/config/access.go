@@ -1,11 +1,8 @@
 package config
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -15,11 +12,10 @@ import (
 	"unicode/utf8"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// Who may use the control API over TCP.
+// This file has the settings that say who may use the control API over TCP.
 
 // Role is what the owner of a token may do.
 type Role string
@@ -68,36 +64,36 @@ func (k *checker) access() {
 	names := map[string]int{}
 	for i, t := range c.Tokens {
 		field := fmt.Sprintf("control.tokens[%d]", i)
-		k.once(names, "control.tokens", i, "name", "name", t.Name)
+		k.unique(names, "control.tokens", i, "name", "name", t.Name)
 		switch {
 		case t.Name == adminName && c.TokenFile != "":
-			k.wrongf(field+".name", "%q is the name of the token in control.token_file", t.Name)
+			k.errorf(field+".name", "%q is the name of the token in control.token_file", t.Name)
 		case t.Name != "" && !isWord(t.Name):
-			k.wrongf(field+".name", "%q must be one word of at most 64 letters, digits and . _ @ -", t.Name)
+			k.errorf(field+".name", "%q must be one word of at most 64 letters, digits and . _ @ -", t.Name)
 		}
 		if _, given := k.c.at[field+".role"]; !given {
-			k.wrongf(field+".role", "is missing: %s or %s", Read, Admin)
+			k.errorf(field+".role", "is missing: %s or %s", Read, Admin)
 		}
 		if t.File == "" {
-			k.wrongf(field+".file", "is missing")
+			k.errorf(field+".file", "is missing")
 		}
 	}
 	if t := c.TLS; t != nil && (t.Certificate == "" || t.Key == "") {
-		k.wrongf("control.tls", "needs both certificate and key")
+		k.errorf("control.tls", "needs both certificate and key")
 	}
 	if c.Listen == "" {
 		for field, given := range map[string]bool{"control.token_file": c.TokenFile != "", "control.tokens": len(c.Tokens) > 0, "control.tls": c.TLS != nil} {
 			if given {
-				k.wrongf(field, "needs listen")
+				k.errorf(field, "needs listen")
 			}
 		}
 		return
 	}
 	if c.TokenFile == "" && len(c.Tokens) == 0 {
-		k.wrongf("control.token_file", "is missing: without a token, whoever can reach the address controls the manager")
+		k.errorf("control.token_file", "is missing: without a token, whoever can reach the address controls the manager")
 	}
 	if !c.Anywhere && c.TLS == nil && !loopback.Is(c.Listen) {
-		k.wrongf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption", c.Listen)
+		k.errorf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption", c.Listen)
 	}
 }
 
@@ -179,20 +175,19 @@ func (c *Config) tokenError(t Token, err error) error {
 
 // ControlTLS returns the TLS configuration of the TCP listener, or nil without TLS. The certificate is reloaded when its files change.
 func (c *Config) ControlTLS(log *slog.Logger) (*tls.Config, error) {
-	t := c.Control.TLS
-	if t == nil {
-		return nil, nil
-	}
-	config, err := shown(c.Resolve(t.Certificate), c.Resolve(t.Key), log)
+	config, err := c.serverTLS(c.Control.TLS, log)
 	if err != nil {
 		return nil, fmt.Errorf("%s: control.tls: %w", c.Path, err)
 	}
 	return config, nil
 }
 
-// shown returns a server's TLS configuration, which follows changes of the certificate's files.
-func shown(certificate, key string, log *slog.Logger) (*tls.Config, error) {
-	files, err := kv.NewTLSFiles(kv.TLSPaths{Certificate: certificate, Key: key}, log)
+// serverTLS returns a server's TLS configuration, which follows changes of the certificate's files. It returns nil if t is nil.
+func (c *Config) serverTLS(t *ControlTLS, log *slog.Logger) (*tls.Config, error) {
+	if t == nil {
+		return nil, nil
+	}
+	files, err := kv.NewTLSFiles(kv.TLSPaths{Certificate: c.Resolve(t.Certificate), Key: c.Resolve(t.Key)}, log)
 	if err != nil {
 		return nil, err
 	}
@@ -203,54 +198,4 @@ func shown(certificate, key string, log *slog.Logger) (*tls.Config, error) {
 		}
 		return &current.Certificates[0], nil
 	}}, nil
-}
-
-// maxCertificate bounds a file with certificates, in bytes.
-const maxCertificate = 1 << 20
-
-// TrustControl is for commands that find the manager through its configuration: they know its certificate, so they trust
-// exactly that key, under any host name. Another manager may have a newer or older certificate for the key. It returns nil if the listener has no TLS.
-func (c *Config) TrustControl() (*tls.Config, error) {
-	if c.Control.TLS == nil {
-		return nil, nil
-	}
-	path := c.Resolve(c.Control.TLS.Certificate)
-	text, err := textfile.Read(path, maxCertificate)
-	if err != nil {
-		return nil, fmt.Errorf("%s: control.tls: %w", c.Path, err)
-	}
-	trusted := &tls.Config{MinVersion: tls.VersionTLS12}
-	for block, rest := pem.Decode(text); block != nil && trusted.ServerName == ""; block, rest = pem.Decode(rest) {
-		certificate, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			continue // the file may have a key too
-		}
-		trusted.InsecureSkipVerify, trusted.VerifyConnection = true, hasKeyOf(certificate)
-		switch {
-		case len(certificate.DNSNames) > 0:
-			trusted.ServerName = certificate.DNSNames[0]
-		case len(certificate.IPAddresses) > 0:
-			trusted.ServerName = certificate.IPAddresses[0].String()
-		default:
-			return nil, fmt.Errorf("%s: control.tls: %s names no host", c.Path, path)
-		}
-	}
-	if trusted.ServerName == "" {
-		return nil, fmt.Errorf("%s: control.tls: %s has no certificate", c.Path, path)
-	}
-	return trusted, nil
-}
-
-// hasKeyOf accepts a server whose certificate has not expired, and is for the same key as a known one.
-func hasKeyOf(known *x509.Certificate) func(tls.ConnectionState) error {
-	return func(server tls.ConnectionState) error {
-		leaf, roots := server.PeerCertificates[0], x509.NewCertPool()
-		if bytes.Equal(leaf.RawSubjectPublicKeyInfo, known.RawSubjectPublicKeyInfo) {
-			roots.AddCert(leaf)
-		}
-		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots}); err != nil {
-			return &tls.CertificateVerificationError{UnverifiedCertificates: server.PeerCertificates, Err: err}
-		}
-		return nil
-	}
 }

@@ -18,24 +18,24 @@ func controlled(control string) []byte {
 	return []byte(strings.Replace(small, "socket: c.sock", control, 1))
 }
 
-func TestWhoMayUseTheAddressIsSaidClearly(t *testing.T) {
-	for control, want := range map[string]string{
-		`listen: "127.0.0.1:1", tokens: [{name: a, role: root, file: f}]`:                                 "control.tokens[0].role: must be read or admin",
-		`listen: "127.0.0.1:1", tokens: [{name: a, file: f}]`:                                             "control.tokens[0].role: is missing: read or admin",
-		`listen: "127.0.0.1:1", tokens: [{name: a, role: read}]`:                                          "control.tokens[0].file: is missing",
-		`listen: "127.0.0.1:1", tokens: [{role: read, file: f}]`:                                          "control.tokens[0].name: is missing",
-		`listen: "127.0.0.1:1", tokens: [{name: a b, role: read, file: f}]`:                               `"a b" must be one word`,
-		`listen: "127.0.0.1:1", tokens: [{name: .a, role: read, file: f}]`:                                `".a" must be one word`,
-		`listen: "127.0.0.1:1", tokens: [{name: ` + strings.Repeat("ä", 65) + `, role: read, file: f}]`:   `must be one word of at most 64`,
-		`listen: "127.0.0.1:1", tokens: [{name: a, role: read, file: f}, {name: a, role: read, file: g}]`: `"a" is also the name of control.tokens[0]`,
-		`listen: "127.0.0.1:1", token_file: t, tokens: [{name: admin, role: read, file: f}]`:              "is the name of the token in control.token_file",
-		`socket: c, tokens: [{name: a, role: read, file: f}]`:                                             "control.tokens: needs listen",
-		`socket: c, tls: {certificate: c, key: k}`:                                                        "control.tls: needs listen",
-		`listen: "0.0.0.0:1", token_file: f, tls: {certificate: c}`:                                       "control.tls: needs both certificate and key",
-		`listen: "0.0.0.0:1", token_file: f`:                                                              "control.listen: \"0.0.0.0:1\": other machines could reach it; set control.tls",
+func TestMistakesInTokensAndTLSAreNamed(t *testing.T) {
+	for _, c := range []struct{ control, want string }{
+		{`listen: "127.0.0.1:1", tokens: [{name: a, role: root, file: f}]`, "control.tokens[0].role: must be read or admin"},
+		{`listen: "127.0.0.1:1", tokens: [{name: a, file: f}]`, "control.tokens[0].role: is missing: read or admin"},
+		{`listen: "127.0.0.1:1", tokens: [{name: a, role: read}]`, "control.tokens[0].file: is missing"},
+		{`listen: "127.0.0.1:1", tokens: [{role: read, file: f}]`, "control.tokens[0].name: is missing"},
+		{`listen: "127.0.0.1:1", tokens: [{name: a b, role: read, file: f}]`, `"a b" must be one word`},
+		{`listen: "127.0.0.1:1", tokens: [{name: .a, role: read, file: f}]`, `".a" must be one word`},
+		{`listen: "127.0.0.1:1", tokens: [{name: ` + strings.Repeat("ä", 65) + `, role: read, file: f}]`, `must be one word of at most 64`},
+		{`listen: "127.0.0.1:1", tokens: [{name: a, role: read, file: f}, {name: a, role: read, file: g}]`, `"a" is also the name of control.tokens[0]`},
+		{`listen: "127.0.0.1:1", token_file: t, tokens: [{name: admin, role: read, file: f}]`, "is the name of the token in control.token_file"},
+		{`socket: c, tokens: [{name: a, role: read, file: f}]`, "control.tokens: needs listen"},
+		{`socket: c, tls: {certificate: c, key: k}`, "control.tls: needs listen"},
+		{`listen: "0.0.0.0:1", token_file: f, tls: {certificate: c}`, "control.tls: needs both certificate and key"},
+		{`listen: "0.0.0.0:1", token_file: f`, "control.listen: \"0.0.0.0:1\": other machines could reach it; set control.tls"},
 	} {
-		_, err := config.Parse("c.yaml", controlled(control))
-		require.ErrorContains(t, err, want, control)
+		_, err := config.Parse("c.yaml", controlled(c.control))
+		require.ErrorContains(t, err, c.want, c.control)
 	}
 	_, err := config.Parse("c.yaml", controlled(`listen: "0.0.0.0:1", token_file: f, tls: {certificate: c, key: k}`))
 	require.NoError(t, err, "with TLS other machines may use it")

@@ -10,7 +10,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/transport"
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
@@ -21,8 +20,8 @@ type Agent struct {
 	Path string `yaml:"-"`
 	// at has the position of each field.
 	at map[string]*token.Position `yaml:"-"`
-	// mistaken means that the file itself has mistakes.
-	mistaken bool `yaml:"-"`
+	// invalid means that the file itself has mistakes.
+	invalid bool `yaml:"-"`
 
 	// Node is the name of the agent's node, and Engine the address of its KV service.
 	Node   string `yaml:"node"`
@@ -47,26 +46,17 @@ type Agent struct {
 }
 
 // LoadAgent is [Load] for an agent's file.
-func LoadAgent(path string) (*Agent, error) { return whole(readAgent(path)) }
+func LoadAgent(path string) (*Agent, error) { return ifValid(read(path, adviceAgent, parseAgent)) }
 
 // CheckAgent is [Check] for an agent's file.
 func CheckAgent(path string) (a *Agent, warnings Errors, err error) {
-	return withFiles(readAgent(path))
+	return withFiles(read(path, adviceAgent, parseAgent))
 }
 
 // ParseAgent is [Parse] for an agent's file.
 func ParseAgent(path string, data []byte) (*Agent, error) {
 	a, wrong := parseAgent(path, data)
-	return whole(a, wrong, nil)
-}
-
-func readAgent(path string) (*Agent, Errors, error) {
-	data, err := textfile.Bytes(path, maxFile)
-	if err != nil {
-		return nil, nil, absent(err, adviceAgent)
-	}
-	a, wrong := parseAgent(path, data)
-	return a, wrong, nil
+	return ifValid(a, wrong, nil)
 }
 
 func parseAgent(path string, data []byte) (*Agent, Errors) {
@@ -77,7 +67,7 @@ func parseAgent(path string, data []byte) (*Agent, Errors) {
 	}
 	values := &checker{c: a.shared()}
 	a.check(values)
-	a.mistaken = len(d.errors)+len(values.errors) > 0
+	a.invalid = len(d.errors)+len(values.errors) > 0
 	return a, append(d.errors, values.errors.without(d.errors)...)
 }
 
@@ -91,24 +81,16 @@ func (a *Agent) shared() *Config {
 
 func (a *Agent) check(k *checker) {
 	k.credentials()
-	k.toNodes()
+	k.nodeConnections()
 	k.peers()
 	k.log()
-	if a.Node == "" {
-		k.wrongf("node", "is missing: the name of the agent's node, as in the manager's configuration")
-	}
-	if why := AddrProblem(a.Engine); why != "" {
-		k.wrongf("engine", "%s", why)
-	}
-	if a.State == "" {
-		k.wrongf("state", "is missing: the file that remembers which manager leads")
-	}
+	k.require("node", a.Node, "the name of the agent's node, as in the manager's configuration")
+	k.accept("engine", AddrProblem(a.Engine))
+	k.require("state", a.State, "the file that remembers which manager leads")
 	if _, ok := transport.Socket(a.Listen); ok {
-		if why := AgentProblem(a.Listen); why != "" {
-			k.wrongf("listen", "%s", why)
-		}
+		k.accept("listen", AgentProblem(a.Listen))
 	} else if k.address("listen", a.Listen); a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {
-		k.wrongf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
+		k.errorf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
 	}
 	a.Monitoring.check(k)
 	if a.Daemon != nil {
@@ -116,25 +98,25 @@ func (a *Agent) check(k *checker) {
 	}
 }
 
-// Resolve is as in [Config].
+// Resolve is [Config.Resolve] for an agent's file.
 func (a *Agent) Resolve(path string) string { return a.shared().Resolve(path) }
 
-// CheckFiles is as in [Config]: it reads the password and the certificates, and checks that the state file can be written.
+// CheckFiles is [Config.CheckFiles] for an agent's file: it reads the password and the certificates, and checks that the state file can be written.
 func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	k := &checker{c: a.shared()}
 	k.password()
 	k.encryption()
-	if a.Open() {
-		k.doubtf("listen", "every user of this machine can command the agent: use unix:/PATH, which only its owner can open, or peer_tls")
+	if a.Unprotected() {
+		k.warnf("listen", "every user of this machine can command the agent: use unix:/PATH, which only its owner can open, or peer_tls")
 	}
 	if a.Daemon != nil {
 		a.checkDaemonFiles(k)
 	}
 	a.checkMonitoringFiles(k)
 	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) { // the agent must start anyway, so that it can report the read-only disk
-		k.doubtf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
+		k.warnf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
 	} else {
-		k.kept("state", a.State)
+		k.writable("state", a.State)
 	}
 	k.identity(transport.Agent(a.Node))
 	k.expiries(a.Expiries())
@@ -145,8 +127,8 @@ func (a *Agent) CheckFiles() (warnings Errors, err error) {
 	return k.result()
 }
 
-// Open reports whether every user of this machine can command the agent.
-func (a *Agent) Open() bool {
+// Unprotected reports whether every user of this machine can command the agent.
+func (a *Agent) Unprotected() bool {
 	_, private := transport.Socket(a.Listen)
 	return a.PeerTLS == nil && !private
 }
@@ -177,5 +159,5 @@ func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
 	}, nil
 }
 
-// Changes is as in [Config].
+// Changes is [Config.Changes] for an agent's file.
 func (a *Agent) Changes(other *Agent) (live, restart []string) { return sortChanges(*a, *other) }

@@ -61,16 +61,14 @@ func (k *checker) autoFailover() {
 		{"add_back_after", AutoFailover{AddBackAfter: a.AddBackAfter}},
 		{"disk_period", AutoFailover{DiskPeriod: a.DiskPeriod}},
 	} {
-		if err := settings.CheckAutoFailover(one.Settings()); err != nil {
-			k.wrongf("auto_failover."+one.key, "%v", err)
-		}
+		k.noError("auto_failover."+one.key, settings.CheckAutoFailover(one.Settings()))
 	}
 	if a.Mode == "" && a != (AutoFailover{}) {
-		k.wrongf("auto_failover", "needs a mode: on, watch or off")
+		k.errorf("auto_failover", "needs a mode: on, watch or off")
 	}
 	for _, node := range k.c.Nodes {
 		if mode := a.Settings().Mode; node.Agent == "" && (mode == cluster.AutoFailoverOn || mode == cluster.AutoFailoverWatch) {
-			k.wrongf("auto_failover.mode", "%v, and %s has none", settings.ErrNoWitness, node.Name)
+			k.errorf("auto_failover.mode", "%v, and %s has none", settings.ErrNoWitness, node.Name)
 			return
 		}
 	}

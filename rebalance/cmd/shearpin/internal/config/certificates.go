@@ -17,15 +17,15 @@ type Expiry struct {
 	At  time.Time
 }
 
-// soon is how long before its expiry a certificate is worth a warning.
-const soon = 14 * 24 * time.Hour
+// expiryWarning is how long before its expiry a certificate is worth a warning.
+const expiryWarning = 14 * 24 * time.Hour
 
 // Warning is empty unless the certificate has expired, or soon will.
 func (e Expiry) Warning() string {
 	switch left := time.Until(e.At); {
 	case left < 0:
 		return fmt.Sprintf("has expired on %s", e.At.Format(time.DateOnly))
-	case left < soon:
+	case left < expiryWarning:
 		return fmt.Sprintf("expires on %s", e.At.Format(time.DateOnly))
 	}
 	return ""
@@ -43,9 +43,7 @@ func (c *Config) Expiries() (all []Expiry) {
 		if !last.IsZero() {
 			all = append(all, Expiry{section + ".ca", last})
 		}
-		if chain := c.certificates(own); len(chain) > 0 {
-			all = append(all, Expiry{section + ".certificate", chain[0].NotAfter})
-		}
+		all = append(all, c.leafExpiry(section+".certificate", own)...)
 	}
 	if t := c.TLS; t != nil {
 		add("tls", t.CA, t.Certificate)
@@ -69,16 +67,20 @@ func (c *Config) Expiries() (all []Expiry) {
 func (a *Agent) Expiries() []Expiry {
 	all := a.shared().Expiries()
 	if a.Daemon != nil {
-		if chain := a.shared().certificates(a.Daemon.Certificate); len(chain) > 0 {
-			all = append(all, Expiry{"daemon.certificate", chain[0].NotAfter})
-		}
+		all = append(all, a.shared().leafExpiry("daemon.certificate", a.Daemon.Certificate)...)
 	}
 	if t := a.Monitoring.TLS; t != nil {
-		if chain := a.shared().certificates(t.Certificate); len(chain) > 0 {
-			all = append(all, Expiry{"monitoring.tls.certificate", chain[0].NotAfter})
-		}
+		all = append(all, a.shared().leafExpiry("monitoring.tls.certificate", t.Certificate)...)
 	}
 	return all
+}
+
+// leafExpiry returns the expiry of the first certificate in a file, or nothing if there is none.
+func (c *Config) leafExpiry(key, file string) []Expiry {
+	if chain := c.certificates(file); len(chain) > 0 {
+		return []Expiry{{key, chain[0].NotAfter}}
+	}
+	return nil
 }
 
 // certificates returns the certificates in a PEM file. [Config.CheckFiles] reports files that can't be used.
@@ -105,7 +107,7 @@ func (c *Config) certificates(name string) (all []*x509.Certificate) {
 func (k *checker) expiries(all []Expiry) {
 	for _, e := range all {
 		if warning := e.Warning(); warning != "" {
-			k.doubtf(e.Key, "%s", warning)
+			k.warnf(e.Key, "%s", warning)
 		}
 	}
 }
@@ -113,7 +115,7 @@ func (k *checker) expiries(all []Expiry) {
 // hostNames warns of a certificate for the control API that commands and browsers would refuse.
 func (k *checker) hostNames(name string) {
 	if chain := k.c.certificates(name); len(chain) > 0 && len(chain[0].DNSNames)+len(chain[0].IPAddresses) == 0 {
-		k.doubtf("control.tls.certificate", "has no host name or address in its subjectAltName, so commands and browsers refuse it")
+		k.warnf("control.tls.certificate", "has no host name or address in its subjectAltName, so commands and browsers refuse it")
 	}
 }
 

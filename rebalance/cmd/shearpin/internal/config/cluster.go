@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"crypto/tls"
 	"fmt"
 	"log/slog"
@@ -66,7 +67,7 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 func (c *Config) nodes() (all []rebalance.Node) {
 	for _, n := range c.Nodes {
 		all = append(all, rebalance.Node{
-			Name: n.Name, Addr: n.Addr, Group: plainValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
+			Name: n.Name, Addr: n.Addr, Group: normaliseValue(n.Group), Weight: n.Weight, Agent: n.Agent, External: n.External, SystemPort: n.SystemPort,
 		})
 	}
 	return all
@@ -92,7 +93,7 @@ func (c *Config) management(log *slog.Logger) (rebalance.Management, error) {
 	if m.Certificate == "" || m.Disabled {
 		return out, nil
 	}
-	encrypt, err := shown(c.Resolve(m.Certificate), c.Resolve(m.Key), log)
+	encrypt, err := c.serverTLS(&ControlTLS{Certificate: m.Certificate, Key: m.Key}, log)
 	if err != nil {
 		return out, fmt.Errorf("%s: management: %w", c.Path, err)
 	}
@@ -103,7 +104,8 @@ func (c *Config) management(log *slog.Logger) (rebalance.Management, error) {
 func (c *Config) limits() rebalance.Limits {
 	l, r, m := c.Limits, c.Limits.Replication, c.Limits.Move
 	return rebalance.Limits{
-		Grace: l.Grace.Of(), Prepare: l.Prepare.Of(), Query: l.Query.Of(), Apply: l.Apply.Of(), Ready: l.Ready.Of(), Stop: l.Stop.Of(), Stuck: l.Stuck.Of(), Frozen: l.Frozen.Of(),
+		Grace: l.Grace.Of(), Prepare: l.Prepare.Of(), Query: l.Query.Of(), Apply: l.Apply.Of(), Ready: l.Ready.Of(),
+		Stop: l.Stop.Of(), Stuck: l.Stuck.Of(), Frozen: l.Frozen.Of(),
 		Schedule: schedule.Limits{MovesPerNode: l.MovesPerNode, BackfillsPerNode: l.BackfillsPerNode},
 		Move: rebalance.MoveLimits{
 			Backfill: m.Backfill.Of(), Persistence: m.Persistence.Of(), Takeover: m.Takeover.Of(), State: m.State.Of(), Stream: m.Stream.Of(),
@@ -119,10 +121,7 @@ func (c *Config) limits() rebalance.Limits {
 func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 	buckets := make([]rebalance.BucketConfig, len(c.Buckets))
 	for i, b := range c.Buckets {
-		replicas := DefaultReplicas
-		if b.Replicas != nil {
-			replicas = *b.Replicas
-		}
+		replicas := *cmp.Or(b.Replicas, new(DefaultReplicas))
 		buckets[i] = rebalance.BucketConfig{
 			Name: b.Name, VBuckets: b.VBuckets, Replicas: replicas, QuotaBytes: int64(b.Quota), Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
 			Kind: b.Kind,

@@ -53,7 +53,7 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 	member := members[i]
 	for _, setting := range []struct{ key, configured, is string }{
 		{"addr", node.Addr, member.Addr},
-		{"group", plainValue(node.Group), member.Group},
+		{"group", normaliseValue(node.Group), member.Group},
 		{"weight", fmt.Sprint(cmp.Or(node.Weight, 1)), fmt.Sprint(cmp.Or(member.Weight, 1))},
 		{"agent", node.Agent, member.Agent},
 		{"external", node.External, member.External},
@@ -76,7 +76,8 @@ func (d *comparison) edit(kind, field, key, name, configured, is string) {
 
 // fixed records a difference in a setting that can't be changed.
 func (d *comparison) fixed(field, key, name, configured, is string) {
-	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there", key, cmp.Or(is, none), cmp.Or(configured, none)))
+	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there",
+		key, cmp.Or(is, none), cmp.Or(configured, none)))
 }
 
 func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.BucketStatus) {

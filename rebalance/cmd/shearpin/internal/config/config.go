@@ -6,10 +6,10 @@
 package config
 
 import (
-	"log/slog"
+	"io"
 	"path/filepath"
-	"time"
 
+	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/token"
 
 	"github.com/shearpin/shearpin/rebalance"
@@ -21,8 +21,8 @@ type Config struct {
 	Path string `yaml:"-"`
 	// at has the position of each field.
 	at map[string]*token.Position `yaml:"-"`
-	// mistaken means that the file itself has mistakes.
-	mistaken bool `yaml:"-"`
+	// invalid means that the file itself has mistakes.
+	invalid bool `yaml:"-"`
 
 	Nodes       []Node       `yaml:"nodes"`
 	Credentials *Credentials `yaml:"credentials"`
@@ -137,7 +137,7 @@ type Limits struct {
 	Replication      ReplicationLimits `yaml:"replication"`
 }
 
-// MoveLimits end a move whose step makes no progress for that long.
+// MoveLimits are the timeouts that fail a move whose step makes no progress for that long.
 type MoveLimits struct {
 	Backfill    Duration `yaml:"backfill"`
 	Persistence Duration `yaml:"persistence"`
@@ -146,7 +146,7 @@ type MoveLimits struct {
 	Stream      Duration `yaml:"stream"`
 }
 
-// ReplicationLimits end a replication whose step makes no progress for that long.
+// ReplicationLimits are the timeouts that fail a replication whose step makes no progress for that long.
 type ReplicationLimits struct {
 	Add              Duration `yaml:"add"`
 	AddAfterRollback Duration `yaml:"add_after_rollback"`
@@ -210,8 +210,37 @@ func (c *Config) Resolve(path string) string {
 	return filepath.Join(filepath.Dir(c.Path), path)
 }
 
-// Slog converts the level.
-func (l Level) Slog() slog.Level { return slog.Level(l) }
+// Write writes the configuration as YAML, without comments, defaults and the password.
+func (c *Config) Write(w io.Writer) error {
+	public := *c
+	if c.Credentials != nil {
+		login := *c.Credentials
+		public.Credentials = &login
+		if login.Password != "" {
+			login.Password = "(hidden)"
+		}
+	}
+	text, err := yaml.MarshalWithOptions(public, yaml.OmitZero())
+	if err == nil {
+		_, err = w.Write(text)
+	}
+	return err
+}
 
-// Of converts the duration.
-func (d Duration) Of() time.Duration { return time.Duration(d) }
+// Secrets returns all passwords and tokens of the configuration that can be read.
+func (c *Config) Secrets() (secrets []string) {
+	if login, err := c.login(); err == nil && login.Password != "" {
+		secrets = append(secrets, login.Password)
+	}
+	if c.Etcd != nil {
+		if password, err := ReadSecret(c.Resolve(c.Etcd.PasswordFile)); err == nil {
+			secrets = append(secrets, password)
+		}
+	}
+	for _, t := range c.Control.AllTokens() {
+		if token, err := ReadToken(c.Resolve(t.File)); err == nil {
+			secrets = append(secrets, token)
+		}
+	}
+	return secrets
+}

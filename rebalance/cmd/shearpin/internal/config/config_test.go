@@ -57,7 +57,7 @@ func TestExampleForCouchbaseNodes(t *testing.T) {
 	assert.ErrorContains(t, err, "couchbase.yaml: credentials: open "+filepath.Join(examples, "secrets/password"))
 }
 
-func TestEverythingReachesTheCluster(t *testing.T) {
+func TestEveryKeyReachesTheClusterConfig(t *testing.T) {
 	t.Setenv("SHEARPIN_TEST_LOGIN", "battery-staple")
 	c, err := config.Parse("c.yaml", []byte(small+`
 credentials: {user: admin, password_env: SHEARPIN_TEST_LOGIN}
@@ -122,37 +122,61 @@ func several(key, value, agent string) string {
 	return strings.Replace(small, "store: s.db", agent+key+": "+value, 1)
 }
 
+// edited is small with one text replaced.
+func edited(old, new string) string { return strings.Replace(small, old, new, 1) }
+
 func TestMistakesHaveLineColumnAndField(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
-		{"unknown key", "nodes:\n  - name: a\n    host: x\n", "c.yaml:3:5: nodes[0].host: unknown key; valid keys are name, addr, group, weight, agent, external, system_port, disk"},
+		{
+			"unknown key", "nodes:\n  - name: a\n    host: x\n",
+			"c.yaml:3:5: nodes[0].host: unknown key; valid keys are name, addr, group, weight, agent, external, system_port, disk",
+		},
 		{"unknown key at the top", small + "bucket: []\n", "c.yaml:6:1: bucket: unknown key; valid keys are nodes, "},
 		{"duplicate key", "store: a\nstore: b\n", `c.yaml:2:1: is not YAML: mapping key "store" already defined at [1:1]`},
-		{"duplicate node", strings.Replace(small, "store:", "  - {name: n0, addr: \"127.0.0.1:1\"}\nstore:", 1), `c.yaml:4:12: nodes[1].name: "n0" is also the name of nodes[0]`},
-		{"system port of another node", strings.Replace(small, "store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 11210}\nstore:", 1), `c.yaml:4:50: nodes[1].system_port: "127.0.0.1:11210" is also the address of nodes[0]`},
-		{"system port too high", strings.Replace(small, "store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 65536}\nstore:", 1), `c.yaml:4:50: nodes[1].system_port: 65536 must be 0 to 65535`},
-		{"duplicate address", strings.Replace(small, "store:", "  - {name: n1, addr: \"127.0.0.1:11210\"}\nstore:", 1), `c.yaml:4:22: nodes[1].addr: "127.0.0.1:11210" is also the address of nodes[0]`},
-		{"address without a port", strings.Replace(small, ":11210", "", 1), `c.yaml:3:11: nodes[0].addr: "127.0.0.1" must be host:port`},
-		{"address without a host", strings.Replace(small, "127.0.0.1:11210", "\":11210\"", 1), `c.yaml:3:11: nodes[0].addr: ":11210" must be host:port`},
-		{"port by name", strings.Replace(small, ":11210", ":kv", 1), `c.yaml:3:11: nodes[0].addr: "127.0.0.1:kv": the port must be a number from 1 to 65535`},
-		{"no address", strings.Replace(small, "    addr: 127.0.0.1:11210\n", "", 1), `c.yaml:2:5: nodes[0].addr: is missing`},
-		{"no name", strings.Replace(small, "name: n0", "group: g", 1), `c.yaml:2:5: nodes[0].name: is missing`},
-		{"number for a name", strings.Replace(small, "name: n0", "name: 7", 1), `c.yaml:2:11: nodes[0].name: must be text; put numbers and words like true in quotes`},
+		{"duplicate node", edited("store:", "  - {name: n0, addr: \"127.0.0.1:1\"}\nstore:"), `c.yaml:4:12: nodes[1].name: "n0" is also the name of nodes[0]`},
+		{
+			"system port of another node", edited("store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 11210}\nstore:"),
+			`c.yaml:4:50: nodes[1].system_port: "127.0.0.1:11210" is also the address of nodes[0]`,
+		},
+		{
+			"system port too high", edited("store:", "  - {name: n1, addr: \"127.0.0.1:1\", system_port: 65536}\nstore:"),
+			`c.yaml:4:50: nodes[1].system_port: 65536 must be 0 to 65535`,
+		},
+		{
+			"duplicate address", edited("store:", "  - {name: n1, addr: \"127.0.0.1:11210\"}\nstore:"),
+			`c.yaml:4:22: nodes[1].addr: "127.0.0.1:11210" is also the address of nodes[0]`,
+		},
+		{"address without a port", edited(":11210", ""), `c.yaml:3:11: nodes[0].addr: "127.0.0.1" must be host:port`},
+		{"address without a host", edited("127.0.0.1:11210", "\":11210\""), `c.yaml:3:11: nodes[0].addr: ":11210" must be host:port`},
+		{"port by name", edited(":11210", ":kv"), `c.yaml:3:11: nodes[0].addr: "127.0.0.1:kv": the port must be a number from 1 to 65535`},
+		{"no address", edited("    addr: 127.0.0.1:11210\n", ""), `c.yaml:2:5: nodes[0].addr: is missing`},
+		{"no name", edited("name: n0", "group: g"), `c.yaml:2:5: nodes[0].name: is missing`},
+		{"number for a name", edited("name: n0", "name: 7"), `c.yaml:2:11: nodes[0].name: must be text; put numbers and words like true in quotes`},
 		{"no nodes", "store: s\ncontrol: {socket: c}\n", `c.yaml:1:1: nodes: must have at least one node`},
 		{"nodes that are no list", "nodes: {name: a}\n", `c.yaml:1:9: nodes: must be a list`},
 		{"node that is no mapping", "nodes: [a]\n", `c.yaml:1:9: nodes[0]: must have keys: name, addr, group, weight, agent, external, system_port, disk`},
 		{"key without a value", "nodes:\nstore: s\n", `nodes: has no value`},
-		{"no store", strings.Replace(small, "store: s.db\n", "", 1), `c.yaml:1:1: store: is missing: the file for maps and epochs`},
+		{"no store", edited("store: s.db\n", ""), `c.yaml:1:1: store: is missing: the file for maps and epochs`},
 		{"etcd and a file", small + "etcd: {endpoints: [\"https://e:2379\"], prefix: /a}\n", `c.yaml:4:8: store: cannot be combined with etcd`},
-		{"etcd without agents", several("etcd", `{endpoints: ["https://e:2379"], prefix: /a}`, ""), `c.yaml:2:5: nodes[0].agent: is missing: with etcd every node needs an agent`},
+		{
+			"etcd without agents", several("etcd", `{endpoints: ["https://e:2379"], prefix: /a}`, ""),
+			`c.yaml:2:5: nodes[0].agent: is missing: with etcd every node needs an agent`,
+		},
 		{"etcd nowhere", several("etcd", `{prefix: /a}`, "a:1"), `etcd.endpoints: is missing`},
 		{"etcd without a port", several("etcd", `{endpoints: ["https://e"], prefix: /a}`, "a:1"), `etcd.endpoints[0]: "https://e" must be https://HOST:PORT`},
 		{"etcd at a path", several("etcd", `{endpoints: ["https://e:1/v3"], prefix: /a}`, "a:1"), `etcd.endpoints[0]: "https://e:1/v3" must be`},
 		{"etcd without a prefix", several("etcd", `{endpoints: ["https://e:1"]}`, "a:1"), `etcd.prefix: "" must begin with / and not end with it`},
 		{"etcd's certificate without a key", several("etcd", `{endpoints: ["https://e:1"], prefix: /a, certificate: c}`, "a:1"), `etcd: needs both certificate and key`},
 		{"etcd's user without a password", several("etcd", `{endpoints: ["https://e:1"], prefix: /a, user: u}`, "a:1"), `etcd: needs both user and password_file`},
-		{"etcd's password in plain", several("etcd", `{endpoints: ["http://e:1"], prefix: /a, user: u, password_file: p}`, "a:1"), `etcd.endpoints[0]: "http://e:1" sends the password unencrypted`},
+		{
+			"etcd's password in plain", several("etcd", `{endpoints: ["http://e:1"], prefix: /a, user: u, password_file: p}`, "a:1"),
+			`etcd.endpoints[0]: "http://e:1" sends the password unencrypted`,
+		},
 		{"managers without a token", small + "managers: [\"https://m1:1\"]\n", `c.yaml:6:11: managers: needs control.listen with a token`},
-		{"managers in plain", strings.Replace(small, "c.sock", "c.sock, listen: \"127.0.0.1:1\", token_file: f", 1) + "managers: [\"http://m1:1\"]\n", `managers[0]: "http://m1:1" sends the token unencrypted`},
+		{
+			"managers in plain", edited("c.sock", "c.sock, listen: \"127.0.0.1:1\", token_file: f") + "managers: [\"http://m1:1\"]\n",
+			`managers[0]: "http://m1:1" sends the token unencrypted`,
+		},
 		{"bad duration", small + "janitor_interval: 5\n", `c.yaml:6:19: janitor_interval: must be a duration such as 500ms, 5s or 2m30s, and more than 0`},
 		{"negative duration", small + "limits:\n  move:\n    backfill: -2m\n", `c.yaml:8:15: limits.move.backfill: must be a duration`},
 		{"bad number", small + "connections: many\n", `c.yaml:6:14: connections: must be a whole number`},
@@ -163,7 +187,10 @@ func TestMistakesHaveLineColumnAndField(t *testing.T) {
 		{"throttle that stops all", small + "throttle: {moves_per_node: 0}\n", `c.yaml:6:28: throttle.moves_per_node: 0 must be 1 or more`},
 		{"word for a switch", small + "allow_plain_auth: yes\n", `c.yaml:6:19: allow_plain_auth: must be true or false`},
 		{"unknown mechanism", small + "mechanisms: [PLAIN, SCRAM-SHA-512]\n", `c.yaml:6:21: mechanisms[1]: "SCRAM-SHA-512" must be one of [SCRAM-SHA512`},
-		{"password in plain", small + "credentials: {user: m, password_env: P}\nmechanisms: [PLAIN]\n", `c.yaml:7:13: mechanisms: PLAIN sends the password unencrypted: use tls, or set allow_plain_auth: true`},
+		{
+			"password in plain", small + "credentials: {user: m, password_env: P}\nmechanisms: [PLAIN]\n",
+			`c.yaml:7:13: mechanisms: PLAIN sends the password unencrypted: use tls, or set allow_plain_auth: true`,
+		},
 		{"mechanism twice", small + "mechanisms: [PLAIN, PLAIN]\n", `c.yaml:6:21: mechanisms[1]: "PLAIN" is listed twice`},
 		{"bad size", small + "buckets: [{name: b, quota: 1GBit}]\n", `c.yaml:6:28: buckets[0].quota: must be a number of bytes such as`},
 		{"size that overflows", small + "buckets: [{name: b, quota: 9999999999GiB}]\n", `buckets[0].quota: must be a number of bytes such as`},
@@ -176,15 +203,24 @@ func TestMistakesHaveLineColumnAndField(t *testing.T) {
 		{"no user", small + "credentials: {password_env: X}\n", `credentials.user: is missing`},
 		{"no password", small + "credentials: {user: u}\n", `c.yaml:6:15: credentials: must have exactly one of password_file, password_env and password, has 0`},
 		{"two passwords", small + "credentials: {user: u, password_env: X, password_file: f}\n", `has 2`},
-		{"no control", strings.Replace(small, "control: {socket: c.sock}\n", "", 1), `control: is missing: it needs a socket, or an address to listen on`},
-		{"socket with too long a path", strings.Replace(small, "c.sock", strings.Repeat("é", 60), 1), `bytes; the path of a unix socket can have 10`},
-		{"token without an address", strings.Replace(small, "c.sock", "c.sock, token_file: f", 1), `c.yaml:5:39: control.token_file: needs listen`},
-		{"address without a token", strings.Replace(small, "socket: c.sock", "listen: \"127.0.0.1:1\"", 1), `control.token_file: is missing: without a token, whoever can reach the address controls the manager`},
-		{"address that others reach", strings.Replace(small, "socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f", 1), `c.yaml:5:19: control.listen: "0.0.0.0:1": other machines could reach it; set control.tls, or anywhere: true`},
-		{"control address without a port", strings.Replace(small, "socket: c.sock", "listen: localhost, token_file: f", 1), `control.listen: "localhost" must be host:port`},
-		{"weight that is no weight", strings.Replace(small, "name: n0", "weight: 0\n    name: n0", 1), `c.yaml:2:13: nodes[0].weight: 0 must be 1 to 1048576`},
-		{"impatient", small + "limits: {frozen: 500ms}\n", `c.yaml:6:18: limits.frozen: 500ms must be at least 1s with these nodes`},
-		{"too impatient for agents", strings.Replace(small, "name: n0", "name: n0\n    agent: \"a:1\"", 1) + "limits: {frozen: 2s}\n", `limits.frozen: 2s must be at least 3s with these nodes`},
+		{"no control", edited("control: {socket: c.sock}\n", ""), `control: is missing: it needs a socket, or an address to listen on`},
+		{"socket with too long a path", edited("c.sock", strings.Repeat("é", 60)), `bytes; the path of a unix socket can have 10`},
+		{"token without an address", edited("c.sock", "c.sock, token_file: f"), `c.yaml:5:39: control.token_file: needs listen`},
+		{
+			"address without a token", edited("socket: c.sock", "listen: \"127.0.0.1:1\""),
+			`control.token_file: is missing: without a token, whoever can reach the address controls the manager`,
+		},
+		{
+			"address that others reach", edited("socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f"),
+			`c.yaml:5:19: control.listen: "0.0.0.0:1": other machines could reach it; set control.tls, or anywhere: true`,
+		},
+		{"control address without a port", edited("socket: c.sock", "listen: localhost, token_file: f"), `control.listen: "localhost" must be host:port`},
+		{"weight that is no weight", edited("name: n0", "weight: 0\n    name: n0"), `c.yaml:2:13: nodes[0].weight: 0 must be 1 to 1048576`},
+		{"frozen timeout too short", small + "limits: {frozen: 500ms}\n", `c.yaml:6:18: limits.frozen: 500ms must be at least 1s with these nodes`},
+		{
+			"frozen timeout too short for agents", edited("name: n0", "name: n0\n    agent: \"a:1\"") + "limits: {frozen: 2s}\n",
+			`limits.frozen: 2s must be at least 3s with these nodes`,
+		},
 		{"retry too soon", small + "retry: {after: 1s}\n", `c.yaml:6:16: retry.after: 1s must be 5s to 1h`},
 		{"no retries", small + "retry: {max_attempts: 0}\n", `c.yaml:6:23: retry.max_attempts: 0 must be 1 to 3`},
 		{"unknown verification", small + "verify: all\n", `c.yaml:6:9: verify: "all" must be seqnos or data`},
@@ -206,7 +242,7 @@ func TestMistakesHaveLineColumnAndField(t *testing.T) {
 	}
 }
 
-func TestAllMistakesAreSaidAtOnceInTheirOrder(t *testing.T) {
+func TestAllMistakesAreReportedTogetherInFileOrder(t *testing.T) {
 	_, err := config.Parse("c.yaml", []byte("stor: x\nnodes:\n  - name: 1\n    addr: [2]\nseed: x\n"))
 	var all config.Errors
 	require.ErrorAs(t, err, &all)
@@ -220,7 +256,7 @@ func TestAllMistakesAreSaidAtOnceInTheirOrder(t *testing.T) {
 	assert.Equal(t, "stor", first.Field)
 }
 
-func TestAddressThatOthersReachIsAllowedOnRequest(t *testing.T) {
+func TestAnywhereAllowsAPublicAddressWithoutTLS(t *testing.T) {
 	_, err := config.Parse("c.yaml", []byte(strings.Replace(small, "socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f, anywhere: true", 1)))
 	require.NoError(t, err)
 }
@@ -358,7 +394,7 @@ c.yaml:9:61: control.token_file: notes has fewer than 16 characters`, text)
 	assert.NotContains(t, warnings.Error(), "battery")
 }
 
-// referenceAfter returns docs/reference.md from behind a text.
+// referenceAfter returns docs/reference.md from the end of a given text on.
 func referenceAfter(t *testing.T, text string) string {
 	t.Helper()
 	page, err := os.ReadFile("../../../../../docs/reference.md")
@@ -391,7 +427,7 @@ func documentedKeys(t *testing.T, heading string) (documented []string) {
 }
 
 // People save files with any editor, and paste text from web pages.
-func TestTheSameConfigurationHoweverItWasSaved(t *testing.T) {
+func TestEncodingAndWhitespaceDoNotChangeAConfiguration(t *testing.T) {
 	text := small + "buckets:\n  - name: \"a b\"\n    vbuckets: 64 # ok\nlog: {level: warn}\n"
 	want, err := config.Parse("c.yaml", []byte(text))
 	require.NoError(t, err)
@@ -428,7 +464,7 @@ func TestNoBreakSpacesWithinAValueStay(t *testing.T) {
 	}
 }
 
-// Two spellings would be two groups: a replica would go to the rack of its active.
+// Two spellings would count as two groups, and a replica could then go to the rack of its active.
 func TestAGroupIsTheSameWithNoBreakSpaces(t *testing.T) {
 	c, err := config.Parse("c.yaml", []byte(strings.Replace(small, "store:", "    group: rack\u00a0a\nstore:", 1)))
 	require.NoError(t, err)
@@ -444,7 +480,7 @@ func TestATextInAnotherEncodingIsRefused(t *testing.T) {
 	assert.ErrorContains(t, err, "c.yaml:3:1: is not YAML: it has a tab; YAML is indented with spaces")
 }
 
-func TestWhereClientsAskAndWhenFilesAreCompacted(t *testing.T) {
+func TestManagementAndCompactionKeysReachTheClusterConfig(t *testing.T) {
 	c, err := config.Parse("c.yaml", []byte(small+`management: {listen: "0.0.0.0:8091", advertise: "m.example:8091"}
 compaction: {threshold: 50, vbuckets_per_node: 1}
 `))
@@ -487,7 +523,7 @@ func TestTheReferenceListsTheKeysThatNeedARestart(t *testing.T) {
 }
 
 // Commands have to work while somebody is editing the file.
-func TestMistakesElsewhereDoNotHideTheManager(t *testing.T) {
+func TestCommandsIgnoreMistakesOutsideTheControlSection(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(small+"verify: all\nseed: x\n"), 0o600))
 	_, err := config.Load(path)
@@ -523,7 +559,7 @@ func TestEtcdIsReachedAsConfigured(t *testing.T) {
 	assert.Nil(t, encryption)
 }
 
-func TestEtcdMayWantCertificates(t *testing.T) {
+func TestAClientCertificateIsPresentedToEtcd(t *testing.T) {
 	long.Only(t)
 	dir := t.TempDir()
 	certificate, key, _ := webtest.Certify(t, dir)

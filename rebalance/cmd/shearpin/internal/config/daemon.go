@@ -32,43 +32,38 @@ const defaultLocal = "127.0.0.1:11209"
 
 func (a *Agent) checkDaemon(k *checker) {
 	d := a.Daemon
-	if d.Command == "" {
-		k.wrongf("daemon.command", "is missing: the engine's program, such as /opt/couchbase/bin/memcached, or embedded")
-	}
+	k.require("daemon.command", d.Command, "the engine's program, such as /opt/couchbase/bin/memcached, or embedded")
 	if d.Command == daemon.Embedded && d.SettingsFile != "" {
-		k.wrongf("daemon.settings_file", "is only for real engines")
+		k.errorf("daemon.settings_file", "is only for real engines")
 	}
-	if d.Folder == "" {
-		k.wrongf("daemon.folder", "is missing: where the engine keeps its buckets and logs")
-	}
+	k.require("daemon.folder", d.Folder, "where the engine keeps its buckets and logs")
 	enginePort(k, "daemon.listen", d.Listen)
 	if d.System != "" {
 		enginePort(k, "daemon.system", d.System)
 	}
 	if d.Local != "" && (AddrProblem(d.Local) != "" || !loopback.Is(d.Local)) {
-		k.wrongf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
+		k.errorf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
 	} else {
 		k.address("daemon.local", cmp.Or(d.Local, defaultLocal))
 	}
 	switch encrypted := d.Certificate != ""; {
 	case encrypted != (d.Key != ""):
-		k.wrongf("daemon", "needs both certificate and key, or neither")
+		k.errorf("daemon", "needs both certificate and key, or neither")
 	case encrypted && (a.TLS == nil || a.TLS.CA == ""):
-		k.wrongf("daemon.certificate", "needs tls.ca, because the agent must trust it")
+		k.errorf("daemon.certificate", "needs tls.ca, because the agent must trust it")
 	case !encrypted && a.TLS != nil:
-		k.wrongf("daemon.certificate", "is missing, but the agent connects with TLS")
+		k.errorf("daemon.certificate", "is missing, but the agent connects with TLS")
 	}
 	if a.Credentials == nil || a.Credentials.User == "" {
-		k.wrongf("credentials", "is missing: the daemon needs a user for managers and agents")
+		k.errorf("credentials", "is missing: the daemon needs a user for managers and agents")
 	}
 }
 
 // enginePort checks an address that the engine listens on. Unlike our own, it can't have the name of a service as its port.
 func enginePort(k *checker, field, addr string) {
 	if k.address(field, addr) {
-		if _, _, err := daemon.SplitAddr(addr); err != nil {
-			k.wrongf(field, "%v", err)
-		}
+		_, _, err := daemon.SplitAddr(addr)
+		k.noError(field, err)
 	}
 }
 
@@ -81,11 +76,8 @@ func (a *Agent) checkDaemonFiles(k *checker) {
 	if _, err := k.c.login(); err != nil || d.Command == "" { // the mistake has already been reported
 		return
 	}
-	c, err := a.DaemonConfig()
-	if err != nil {
-		k.wrongf("daemon", "%v", err)
-	} else if err := c.Check(context.Background()); err != nil {
-		k.wrongf("daemon.command", "%v", err)
+	if c, err := a.DaemonConfig(); k.noError("daemon", err) {
+		k.noError("daemon.command", c.Check(context.Background()))
 	}
 }
 

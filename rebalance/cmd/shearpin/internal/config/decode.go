@@ -1,6 +1,7 @@
 package config
 
 import (
+	"bytes"
 	"encoding"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
@@ -32,13 +34,12 @@ type decoder struct {
 // read fills to, a pointer to a struct, from the content of a file. It reports whether there was anything to read, with or without mistakes.
 func (d *decoder) read(data []byte, to any) bool {
 	text, err := textfile.Decode(data)
-	var at *textfile.Error
-	if errors.As(err, &at) {
+	if at, ok := errors.AsType[*textfile.Error](err); ok {
 		d.errors = Errors{{File: d.file, Line: at.Line, Column: at.Column, Why: at.Why}}
 		return false
 	}
 	into := reflect.ValueOf(to).Elem()
-	tokens := lexer.Tokenize(string(plainBlanks(text)))
+	tokens := lexer.Tokenize(string(normaliseSpaces(text)))
 	if at := tooDeep(tokens); at != nil {
 		d.errors = Errors{{File: d.file, Line: at.Line, Column: at.Column, Why: fmt.Sprintf("is nested more than %d levels deep", maxDepth)}}
 		return false
@@ -56,13 +57,13 @@ func (d *decoder) read(data []byte, to any) bool {
 	}
 	switch len(bodies) {
 	case 0:
-		d.wrong("", nil, "is empty")
+		d.fail("", nil, "is empty")
 		return false
 	case 1:
 		d.value("", bodies[0], into)
 		return !slices.ContainsFunc(d.errors, func(e *Error) bool { return e.Field == "" })
 	default:
-		d.wrong("", bodies[1], "must be a single document; this is the second")
+		d.fail("", bodies[1], "must be a single document; this is the second")
 		return false
 	}
 }
@@ -103,8 +104,7 @@ var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 // kept.
 func (d *decoder) syntax(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
-	var at yaml.Error
-	if errors.As(err, &at) {
+	if at, ok := errors.AsType[yaml.Error](err); ok {
 		if tk := at.GetToken(); tk != nil && tk.Position != nil {
 			e.Line, e.Column = tk.Position.Line, tk.Position.Column
 		}
@@ -124,8 +124,8 @@ func (d *decoder) syntax(err error, keys []string) {
 	d.errors = append(d.errors, e)
 }
 
-// wrong records a mistake at a node of the tree, which may be nil.
-func (d *decoder) wrong(field string, n ast.Node, why string) {
+// fail records a mistake at a node of the tree, which may be nil.
+func (d *decoder) fail(field string, n ast.Node, why string) {
 	e := &Error{File: d.file, Field: field, Why: why}
 	if at := position(n); at != nil {
 		e.Line, e.Column = at.Line, at.Column
@@ -159,14 +159,14 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	}
 	switch n.(type) {
 	case *ast.NullNode:
-		d.wrong(field, n, "has no value")
+		d.fail(field, n, "has no value")
 		return
 	case *ast.AnchorNode, *ast.AliasNode, *ast.TagNode:
-		d.wrong(field, n, "must not use anchors, aliases or tags")
+		d.fail(field, n, "must not use anchors, aliases or tags")
 		return
 	}
 	if own, ok := to.Addr().Interface().(encoding.TextUnmarshaler); ok {
-		d.own(field, n, own)
+		d.unmarshalText(field, n, own)
 		return
 	}
 	switch to.Kind() { //nolint:exhaustive // only the kinds that occur in a Config
@@ -177,26 +177,26 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	case reflect.String:
 		text, ok := textOf(n)
 		if !ok {
-			d.wrong(field, n, "must be text; put numbers and words like true in quotes")
+			d.fail(field, n, "must be text; put numbers and words like true in quotes")
 		}
 		to.SetString(text)
 	case reflect.Bool:
 		b, ok := n.(*ast.BoolNode)
 		if !ok {
-			d.wrong(field, n, "must be true or false")
+			d.fail(field, n, "must be true or false")
 			return
 		}
 		to.SetBool(b.Value)
 	case reflect.Int:
 		v, ok := numberOf(n)
 		if !ok {
-			d.wrong(field, n, "must be a whole number, without quotes")
+			d.fail(field, n, "must be a whole number, without quotes")
 		}
 		to.SetInt(v)
 	case reflect.Uint64:
 		v, ok := numberOf(n)
 		if !ok || v < 0 {
-			d.wrong(field, n, "must be a whole number, 0 or more, without quotes")
+			d.fail(field, n, "must be a whole number, 0 or more, without quotes")
 			return
 		}
 		to.SetUint(uint64(v))
@@ -205,18 +205,18 @@ func (d *decoder) value(field string, n ast.Node, to reflect.Value) {
 	}
 }
 
-// own fills a field that parses its own text.
-func (d *decoder) own(field string, n ast.Node, to encoding.TextUnmarshaler) {
+// unmarshalText fills a field that parses its own text.
+func (d *decoder) unmarshalText(field string, n ast.Node, to encoding.TextUnmarshaler) {
 	text, ok := textOf(n)
 	if number, isNumber := n.(*ast.IntegerNode); isNumber {
 		text, ok = number.GetToken().Value, true
 	}
 	if !ok {
-		d.wrong(field, n, "must be text")
+		d.fail(field, n, "must be text")
 		return
 	}
 	if err := to.UnmarshalText([]byte(text)); err != nil {
-		d.wrong(field, n, err.Error())
+		d.fail(field, n, err.Error())
 	}
 }
 
@@ -247,14 +247,14 @@ func (d *decoder) mapping(field string, n ast.Node, to reflect.Value) {
 	case *ast.MappingValueNode:
 		pairs = []*ast.MappingValueNode{n}
 	default:
-		d.wrong(field, n, "must have keys: "+strings.Join(keysOf(to.Type()), ", "))
+		d.fail(field, n, "must have keys: "+strings.Join(keysOf(to.Type()), ", "))
 		return
 	}
 	for _, pair := range pairs {
 		key := pair.Key.GetToken().Value
 		i := slices.IndexFunc(reflect.VisibleFields(to.Type()), func(f reflect.StructField) bool { return f.Tag.Get("yaml") == key })
 		if i < 0 || key == "-" {
-			d.wrong(join(field, key), pair, "unknown key; valid keys are "+strings.Join(keysOf(to.Type()), ", "))
+			d.fail(join(field, key), pair, "unknown key; valid keys are "+strings.Join(keysOf(to.Type()), ", "))
 			continue
 		}
 		d.value(join(field, key), pair.Value, to.Field(i))
@@ -264,7 +264,7 @@ func (d *decoder) mapping(field string, n ast.Node, to reflect.Value) {
 func (d *decoder) sequence(field string, n ast.Node, to reflect.Value) {
 	s, ok := n.(*ast.SequenceNode)
 	if !ok {
-		d.wrong(field, n, "must be a list")
+		d.fail(field, n, "must be a list")
 		return
 	}
 	to.Set(reflect.MakeSlice(to.Type(), len(s.Values), len(s.Values)))
@@ -303,4 +303,56 @@ func allKeys(t reflect.Type) []string {
 		keys = append(keys, allKeys(f.Type)...)
 	}
 	return keys
+}
+
+// normaliseSpaces replaces no-break and other odd spaces, which come with text copied from a web page or a chat, by
+// ordinary ones where YAML expects a space: between the parts of a line. Those inside a value or quotes stay.
+func normaliseSpaces(text []byte) []byte {
+	lines := bytes.SplitAfter(text, []byte("\n"))
+	for i, line := range lines {
+		if bytes.ContainsFunc(line, isUnusualSpace) {
+			lines[i] = normaliseLine([]rune(string(line)))
+		}
+	}
+	return bytes.Join(lines, nil)
+}
+
+// isUnusualSpace reports whether r looks like a space, but is not one in YAML.
+func isUnusualSpace(r rune) bool { return r != ' ' && unicode.Is(unicode.Zs, r) }
+
+// normaliseValue replaces unusual spaces with ordinary ones, so that names can be compared.
+func normaliseValue(value string) string {
+	return strings.Map(func(r rune) rune {
+		if isUnusualSpace(r) {
+			return ' '
+		}
+		return r
+	}, value)
+}
+
+func normaliseLine(line []rune) []byte {
+	quote := rune(0)
+	for i, r := range line {
+		before, after := ' ', ' '
+		if i > 0 {
+			before = line[i-1]
+		}
+		if i+1 < len(line) {
+			after = line[i+1]
+		}
+		between := unicode.IsSpace(before) || strings.ContainsRune(":-,[{", before)
+		switch {
+		case quote != 0:
+			if r == quote {
+				quote = 0
+			}
+		case between && (r == '"' || r == '\''):
+			quote = r
+		case between && r == '#':
+			return []byte(string(line)) // the rest is a comment
+		case isUnusualSpace(r) && (between || unicode.IsSpace(after) || after == '#'):
+			line[i] = ' '
+		}
+	}
+	return []byte(string(line))
 }

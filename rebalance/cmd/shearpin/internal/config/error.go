@@ -19,17 +19,14 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	var b strings.Builder
-	b.WriteString(e.File)
+	where := e.File
 	if e.Line > 0 {
-		fmt.Fprintf(&b, ":%d:%d", e.Line, e.Column)
+		where += fmt.Sprintf(":%d:%d", e.Line, e.Column)
 	}
-	b.WriteString(": ")
 	if e.Field != "" {
-		fmt.Fprintf(&b, "%s: ", e.Field)
+		where += ": " + e.Field
 	}
-	b.WriteString(e.Why)
-	return b.String()
+	return where + ": " + e.Why
 }
 
 // Errors are all mistakes in a file, in its order.
@@ -52,7 +49,7 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without omits mistakes that merely follow from others, which are in the same field, its parent or one of its children.
+// without omits mistakes that merely follow from others: those in the same field as one of others, or in a field above or below it.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)

@@ -33,29 +33,29 @@ func (e Etcd) Format(f fmt.State, _ rune) { fmt.Fprint(f, e.Endpoints, e.Prefix)
 func (k *checker) etcd() {
 	e := k.c.Etcd
 	if k.c.Store != "" {
-		k.wrongf("store", "cannot be combined with etcd, which replaces it")
+		k.errorf("store", "cannot be combined with etcd, which replaces it")
 	}
 	if len(e.Endpoints) == 0 {
-		k.wrongf("etcd.endpoints", "is missing: the URLs of etcd's members")
+		k.errorf("etcd.endpoints", "is missing: the URLs of etcd's members")
 	}
 	for i, endpoint := range e.Endpoints {
 		field := fmt.Sprintf("etcd.endpoints[%d]", i)
 		if u := k.url(field, endpoint); u != nil && u.Scheme == "http" && e.User != "" && !loopback.Is(u.Host) {
-			k.wrongf(field, "%q sends the password unencrypted: use https", endpoint)
+			k.errorf(field, "%q sends the password unencrypted: use https", endpoint)
 		}
 	}
 	if !strings.HasPrefix(e.Prefix, "/") || strings.HasSuffix(e.Prefix, "/") {
-		k.wrongf("etcd.prefix", "%q must begin with / and not end with it, such as /shearpin/prod", e.Prefix)
+		k.errorf("etcd.prefix", "%q must begin with / and not end with it, such as /shearpin/prod", e.Prefix)
 	}
 	if (e.Certificate == "") != (e.Key == "") {
-		k.wrongf("etcd", "needs both certificate and key, or neither")
+		k.errorf("etcd", "needs both certificate and key, or neither")
 	}
 	if (e.User == "") != (e.PasswordFile == "") {
-		k.wrongf("etcd", "needs both user and password_file, or neither")
+		k.errorf("etcd", "needs both user and password_file, or neither")
 	}
 	for i, n := range k.c.Nodes {
 		if n.Agent == "" {
-			k.wrongf(fmt.Sprintf("nodes[%d].agent", i), "is missing: with etcd every node needs an agent")
+			k.errorf(fmt.Sprintf("nodes[%d].agent", i), "is missing: with etcd every node needs an agent")
 		}
 	}
 }
@@ -64,12 +64,12 @@ func (k *checker) etcd() {
 func (k *checker) managers() {
 	c := k.c.Control
 	if len(k.c.Managers) > 0 && c.Listen == "" {
-		k.wrongf("managers", "needs control.listen with a token, so that commands can reach the managers")
+		k.errorf("managers", "needs control.listen with a token, so that commands can reach the managers")
 	}
 	for i, at := range k.c.Managers {
 		field := fmt.Sprintf("managers[%d]", i)
 		if u := k.url(field, at); u != nil && u.Scheme == "http" && !c.Anywhere && !loopback.Is(u.Host) {
-			k.wrongf(field, "%q sends the token unencrypted: use https, or set control.anywhere: true", at)
+			k.errorf(field, "%q sends the token unencrypted: use https, or set control.anywhere: true", at)
 		}
 	}
 }
@@ -78,7 +78,7 @@ func (k *checker) managers() {
 func (k *checker) url(field, text string) *url.URL {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || AddrProblem(u.Host) != "" || *u != (url.URL{Scheme: u.Scheme, Host: u.Host}) {
-		k.wrongf(field, "%q must be https://HOST:PORT or http://HOST:PORT", text)
+		k.errorf(field, "%q must be https://HOST:PORT or http://HOST:PORT", text)
 		return nil
 	}
 	return u
@@ -87,16 +87,15 @@ func (k *checker) url(field, text string) *url.URL {
 func (k *checker) etcdFiles() {
 	e := k.c.Etcd
 	if plain := slices.DeleteFunc(slices.Clone(e.Endpoints), encrypted); len(plain) > 0 && len(plain) < len(e.Endpoints) {
-		k.doubtf("etcd.endpoints", "mixes http and https: the store is sent unencrypted to %s", strings.Join(plain, ", "))
+		k.warnf("etcd.endpoints", "mixes http and https: the store is sent unencrypted to %s", strings.Join(plain, ", "))
 	}
 	k.authority("etcd.ca", e.CA)
 	k.certificate("etcd", e.Certificate, e.Key)
 	if e.PasswordFile == "" {
 		return
 	}
-	if _, err := ReadSecret(k.c.Resolve(e.PasswordFile)); err != nil {
-		k.wrongf("etcd.password_file", "%v", err)
-	}
+	_, err := ReadSecret(k.c.Resolve(e.PasswordFile))
+	k.noError("etcd.password_file", err)
 	k.secret("etcd.password_file", e.PasswordFile)
 }
 

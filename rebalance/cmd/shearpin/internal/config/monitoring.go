@@ -24,24 +24,23 @@ func (m Monitoring) Remote() bool { return m.Anywhere || m.TokenFile != "" && m.
 func (m Monitoring) check(k *checker) {
 	if m.Listen == "" {
 		if m != (Monitoring{}) {
-			k.wrongf("monitoring.listen", "is missing")
+			k.errorf("monitoring.listen", "is missing")
 		}
 		return
 	}
 	k.address("monitoring.listen", m.Listen)
 	if !m.Remote() && !loopback.Is(m.Listen) {
-		k.wrongf("monitoring.listen", "%q can be reached from other machines, which needs token_file and tls, or anywhere: true", m.Listen)
+		k.errorf("monitoring.listen", "%q can be reached from other machines, which needs token_file and tls, or anywhere: true", m.Listen)
 	}
 	if t := m.TLS; t != nil && (t.Certificate == "" || t.Key == "") {
-		k.wrongf("monitoring.tls", "needs both certificate and key")
+		k.errorf("monitoring.tls", "needs both certificate and key")
 	}
 }
 
 func (a *Agent) checkMonitoringFiles(k *checker) {
 	if file := a.Monitoring.TokenFile; file != "" {
-		if _, err := a.MonitoringToken(); err != nil {
-			k.wrongf("monitoring.token_file", "%v", err)
-		}
+		_, err := a.MonitoringToken()
+		k.noError("monitoring.token_file", err)
 		k.secret("monitoring.token_file", file)
 	}
 	if t := a.Monitoring.TLS; t != nil {
@@ -59,11 +58,7 @@ func (a *Agent) MonitoringToken() (string, error) {
 
 // MonitoringTLS is like [Config.ControlTLS], for the agent's monitoring address.
 func (a *Agent) MonitoringTLS(log *slog.Logger) (*tls.Config, error) {
-	t := a.Monitoring.TLS
-	if t == nil {
-		return nil, nil
-	}
-	config, err := shown(a.Resolve(t.Certificate), a.Resolve(t.Key), log)
+	config, err := a.shared().serverTLS(a.Monitoring.TLS, log)
 	if err != nil {
 		return nil, fmt.Errorf("tls: %w", err)
 	}

@@ -122,3 +122,15 @@ func (l *Level) UnmarshalText(text []byte) error {
 	}
 	return nil
 }
+
+// MarshalYAML writes the duration in the form that the file uses.
+func (d Duration) MarshalYAML() (any, error) { return time.Duration(d).String(), nil }
+
+// MarshalYAML writes the level in the form that the file uses.
+func (l Level) MarshalYAML() (any, error) { return strings.ToLower(slog.Level(l).String()), nil }
+
+// Slog converts the level.
+func (l Level) Slog() slog.Level { return slog.Level(l) }
+
+// Of returns d as a time.Duration.
+func (d Duration) Of() time.Duration { return time.Duration(d) }

@@ -1,9 +1,13 @@
 package config
 
 import (
+	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
 // TrustManagers is [Config.TrustControl] for all managers. They share one key, except while it is being replaced. So it also trusts a certificate with
@@ -50,4 +54,54 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 			return nil
 		},
 	}, nil
+}
+
+// maxCertificate bounds a file with certificates, in bytes.
+const maxCertificate = 1 << 20
+
+// TrustControl is for commands that find the manager through its configuration: they know its certificate, so they trust
+// exactly that key, under any host name. Another manager may have a newer or older certificate for the key. It returns nil if the listener has no TLS.
+func (c *Config) TrustControl() (*tls.Config, error) {
+	if c.Control.TLS == nil {
+		return nil, nil
+	}
+	path := c.Resolve(c.Control.TLS.Certificate)
+	text, err := textfile.Read(path, maxCertificate)
+	if err != nil {
+		return nil, fmt.Errorf("%s: control.tls: %w", c.Path, err)
+	}
+	trusted := &tls.Config{MinVersion: tls.VersionTLS12}
+	for block, rest := pem.Decode(text); block != nil && trusted.ServerName == ""; block, rest = pem.Decode(rest) {
+		certificate, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			continue // the file may have a key too
+		}
+		trusted.InsecureSkipVerify, trusted.VerifyConnection = true, hasKeyOf(certificate)
+		switch {
+		case len(certificate.DNSNames) > 0:
+			trusted.ServerName = certificate.DNSNames[0]
+		case len(certificate.IPAddresses) > 0:
+			trusted.ServerName = certificate.IPAddresses[0].String()
+		default:
+			return nil, fmt.Errorf("%s: control.tls: %s names no host", c.Path, path)
+		}
+	}
+	if trusted.ServerName == "" {
+		return nil, fmt.Errorf("%s: control.tls: %s has no certificate", c.Path, path)
+	}
+	return trusted, nil
+}
+
+// hasKeyOf accepts a server whose certificate has not expired, and is for the same key as a known one.
+func hasKeyOf(known *x509.Certificate) func(tls.ConnectionState) error {
+	return func(server tls.ConnectionState) error {
+		leaf, roots := server.PeerCertificates[0], x509.NewCertPool()
+		if bytes.Equal(leaf.RawSubjectPublicKeyInfo, known.RawSubjectPublicKeyInfo) {
+			roots.AddCert(leaf)
+		}
+		if _, err := leaf.Verify(x509.VerifyOptions{Roots: roots}); err != nil {
+			return &tls.CertificateVerificationError{UnverifiedCertificates: server.PeerCertificates, Err: err}
+		}
+		return nil
+	}
 }

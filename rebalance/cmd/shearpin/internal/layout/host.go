@@ -86,13 +86,13 @@ func checkSlips(h Host, known []Host) error {
 	for _, one := range append([]Host{h}, known...) {
 		nodes = append(nodes, rebalance.Node{Name: one.Name, Addr: Host{Address: canonical(one.Address)}.at(enginePort), Group: one.Group})
 	}
-	switch slips := config.Slips(nodes[0], nodes[1:]); {
-	case len(slips) == 0:
+	switch mistakes := config.LikelyMistakes(nodes[0], nodes[1:]); {
+	case len(mistakes) == 0:
 		return nil
-	case slips[0].Key == "group":
-		return errors.New(slips[0].Why + "; name a machine's other addresses with --addresses")
+	case mistakes[0].Key == "group":
+		return errors.New(mistakes[0].Why + "; name a machine's other addresses with --addresses")
 	default:
-		return errors.New(slips[0].Why)
+		return errors.New(mistakes[0].Why)
 	}
 }
 

@@ -31,15 +31,15 @@ const (
 
 func (r role) String() string { return [...]string{"admin", "read", "none"}[r] }
 
-// caller is who sends a request.
+// caller is the sender of a request.
 type caller struct {
 	// who is the name of a token, or the user of a process on this machine. Empty if unknown.
 	who string
 	// from is an address, or the process.
 	from string
 	role role
-	// by has the tokens that let the caller in; nil on the unix socket.
-	by *access
+	// by is the set of tokens that authenticated the caller; nil on the unix socket.
+	tokens *access
 }
 
 type callerKey struct{}
@@ -58,8 +58,8 @@ func withCaller(ctx context.Context, c caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, c)
 }
 
-// greet identifies the process at the other end of a unix socket. Only the socket's owner and root get that far.
-func greet(ctx context.Context, conn net.Conn) context.Context {
+// identifyPeer identifies the process at the other end of a unix socket. Only the socket's owner and root get that far.
+func identifyPeer(ctx context.Context, conn net.Conn) context.Context {
 	c, isUnix := conn.(*net.UnixConn)
 	if !isUnix {
 		return ctx
@@ -74,7 +74,7 @@ func greet(ctx context.Context, conn net.Conn) context.Context {
 // access has the tokens and the TLS configuration of the TCP listener. It is replaced as a whole.
 type access struct {
 	callers []config.Caller
-	encrypt *tls.Config // nil without TLS
+	tls     *tls.Config // nil without TLS
 }
 
 // loadAccess reads the tokens and the certificate of the TCP listener. The new tokens also apply to open connections. After an error, nothing changes.
@@ -87,7 +87,7 @@ func (m *Manager) loadAccess(c *config.Config) error {
 	if err != nil {
 		return err
 	}
-	if before := m.access.Load(); before != nil && (before.encrypt == nil) != (encrypt == nil) {
+	if before := m.access.Load(); before != nil && (before.tls == nil) != (encrypt == nil) {
 		return fmt.Errorf("%s: control.tls: switching TLS on or off requires a restart", c.Path)
 	}
 	m.access.Store(&access{callers, encrypt})
@@ -100,7 +100,7 @@ func (a *access) caller(r *http.Request) (found caller, known bool) {
 	digest := sha256.Sum256([]byte(shown))
 	for _, c := range a.callers {
 		if subtle.ConstantTimeCompare(digest[:], c.Digest[:]) == 1 && isToken {
-			found, known = caller{who: c.Name, from: r.RemoteAddr, role: reader, by: a}, true
+			found, known = caller{who: c.Name, from: r.RemoteAddr, role: reader, tokens: a}, true
 			if c.Role == config.Admin {
 				found.role = admin
 			}
@@ -111,33 +111,34 @@ func (a *access) caller(r *http.Request) (found caller, known bool) {
 
 // encrypted adds TLS to a listener if the configuration wants it, always with the latest certificate.
 func (m *Manager) encrypted(listener net.Listener) net.Listener {
-	if m.access.Load().encrypt == nil {
+	if m.access.Load().tls == nil {
 		return listener
 	}
 	return tls.NewListener(listener, &tls.Config{
 		MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"},
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return m.access.Load().encrypt.GetCertificate(hello)
+			return m.access.Load().tls.GetCertificate(hello)
 		},
 	})
 }
 
-// strangers are callers with a wrong token: an attack, or a forgotten program. Nothing limits their rate, so at most one line a minute is logged.
-type strangers struct {
+// wrongTokenLog logs requests with a wrong token, which come from an attack or a forgotten program. Nothing limits their rate, so it logs at most
+// one line a minute.
+type wrongTokenLog struct {
 	mu    sync.Mutex
 	next  time.Time
-	since int
+	count int
 }
 
-func (s *strangers) came(log *slog.Logger, from string, now time.Time) {
+func (s *wrongTokenLog) record(log *slog.Logger, from string, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.since++
+	s.count++
 	if now.Before(s.next) {
 		return
 	}
-	log.Warn("wrong_token", "from", from, "times", s.since)
-	s.next, s.since = now.Add(time.Minute), 0
+	log.Warn("wrong_token", "from", from, "times", s.count)
+	s.next, s.count = now.Add(time.Minute), 0
 }
 
 // serverLog receives an HTTP server's error log. Anybody who can reach the address can cause TLS handshake errors, so those must not fill the log.
@@ -153,15 +154,15 @@ func (l serverLog) Handle(ctx context.Context, r slog.Record) error {
 	return l.Handler.Handle(ctx, r)
 }
 
-// only wraps a handler so that it serves only callers with at least the needed role.
-func (m *Manager) only(needed role, next http.HandlerFunc) http.HandlerFunc {
+// requireRole wraps a handler so that it serves only callers with at least the needed role.
+func (m *Manager) requireRole(needed role, next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch c := callerOf(r.Context()); {
 		case c.role <= needed:
 			next(w, r)
 		case c.role == anybody:
 			if r.Header.Get("Authorization") != "" {
-				m.strangers.came(m.log, r.RemoteAddr, time.Now())
+				m.wrongTokens.record(m.log, r.RemoteAddr, time.Now())
 			}
 			w.Header().Set("WWW-Authenticate", "Bearer")
 			w.Header().Set("Connection", "close") // free the connection, because their number is limited

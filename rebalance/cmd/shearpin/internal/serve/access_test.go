@@ -91,7 +91,7 @@ func codeOf(t *testing.T, api *client.Client, method, path string) string {
 	return problem.Code
 }
 
-func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
+func TestEachTokenGrantsOnlyItsRole(t *testing.T) {
 	testlong.Only(t)
 	log := &locked{Buffer: &bytes.Buffer{}}
 	manager, c, trust := guarded(t, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))
@@ -131,7 +131,7 @@ func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
 	assert.Equal(t, client.CodeUnauthorised, codeOf(t, as(readerToken), http.MethodGet, "/metrics"))
 	assert.Empty(t, codeOf(t, as("another-token-of-its-own"), http.MethodGet, "/metrics"))
 
-	// So is the certificate, without being told.
+	// The certificate is replaced too, without a reload.
 	renewed := certified(t, dir)
 	assert.Empty(t, codeOf(t, client.NewTLSClient(manager.Addr(), token, renewed), http.MethodGet, "/metrics"))
 
@@ -144,7 +144,7 @@ func TestEachTokenOpensWhatItsRoleMay(t *testing.T) {
 	}
 }
 
-func TestTheAddressTrustsNobodyAndIsNotTrustedBlindly(t *testing.T) {
+func TestTheTCPListenerNeedsCurrentTLSAndAVerifiedCertificate(t *testing.T) {
 	manager, c, trust := guarded(t, slog.New(slog.DiscardHandler))
 	ask := func(api *client.Client) error {
 		defer api.Close()

@@ -1,12 +1,14 @@
 package serve
 
 import (
-	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
-	"math"
+	"io"
 	"net/http"
-	"slices"
+	"reflect"
+	"strconv"
 	"strings"
 	"time"
 
@@ -15,11 +17,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
-	"github.com/shearpin/shearpin/supervisor"
 )
 
 const (
@@ -33,122 +33,127 @@ type route struct {
 	// pattern is an http.ServeMux pattern.
 	pattern string
 	// role is the role that callers need.
-	role  role
-	serve http.HandlerFunc
-	// status and work are zero unless the answer is one JSON value.
-	status int
-	work   work
+	role role
+	// json has timeout for its answer, which is sent with status. Routes that don't answer with one JSON value set serve instead.
+	json    jsonHandler
+	timeout time.Duration
+	status  int
+	serve   http.HandlerFunc
 }
 
 // routes lists all paths; openapi.json describes them. Whatever changes something goes through change or create:
 // only admins may do it, and it is audited.
 func (m *Manager) routes() []route {
-	probe := func(path string, limit time.Duration, w work) route {
-		return route{"GET " + path, anybody, m.answer(limit, http.StatusOK, w), http.StatusOK, w}
+	api := func(method, path string, needed role, timeout time.Duration, status int, w jsonHandler) route {
+		return route{pattern: method + " " + client.Prefix + path, role: needed, json: w, timeout: timeout, status: status}
 	}
 	// ask is for read-only requests that have a body, or take long.
-	ask := func(method, path string, limit time.Duration, w work) route {
-		return route{method + " " + client.Prefix + path, reader, m.answer(limit, http.StatusOK, w), http.StatusOK, w}
+	ask := func(method, path string, timeout time.Duration, w jsonHandler) route {
+		return api(method, path, reader, timeout, http.StatusOK, w)
 	}
-	get := func(path string, w work) route { return ask("GET", path, quick, w) }
-	command := func(method, path string, limit time.Duration, status int, w work) route {
-		return route{method + " " + client.Prefix + path, admin, m.command(m.answer(limit, status, m.audited(w))), status, w}
+	get := func(path string, w jsonHandler) route { return ask("GET", path, quick, w) }
+	change := func(method, path string, timeout time.Duration, w jsonHandler) route {
+		return api(method, path, admin, timeout, http.StatusOK, w)
 	}
-	change := func(method, path string, limit time.Duration, w work) route {
-		return command(method, path, limit, http.StatusOK, w)
-	}
-	create := func(path string, limit time.Duration, w work) route {
-		return command("POST", path, limit, http.StatusCreated, w)
+	create := func(path string, timeout time.Duration, w jsonHandler) route {
+		return api("POST", path, admin, timeout, http.StatusCreated, w)
 	}
 	stream := func(path string, needed role, serve http.HandlerFunc) route {
 		return route{pattern: "GET " + client.Prefix + path, role: needed, serve: serve}
 	}
 	metrics := promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
 	return []route{
-		probe("/healthz", quick, giving(healthz)),
-		probe("/readyz", 2*time.Second, giving(m.readyz)),
+		{pattern: "GET /healthz", role: anybody, json: withoutBody(healthz), timeout: quick, status: http.StatusOK},
+		{pattern: "GET /readyz", role: anybody, json: withoutBody(m.readyz), timeout: 2 * time.Second, status: http.StatusOK},
 		{pattern: "GET /metrics", role: reader, serve: metrics.ServeHTTP},
-		get("/status", giving(m.status)),
-		change("POST", "/reload", long, giving(m.reload)),
-		get("/tree", giving(m.tree)),
+		get("/status", withoutBody(m.status)),
+		change("POST", "/reload", long, withoutBody(m.reload)),
+		get("/tree", withoutBody(m.tree)),
 		stream("/events", reader, m.events),
-		stream("/live", reader, m.showLive),
+		stream("/live", reader, m.streamLive),
 		stream("/diagnostics/{part}", reader, m.diagnose),
 
-		create("/rebalances", quick, reading(m.rebalance)),
+		create("/rebalances", quick, withBody(m.rebalance)),
 		stream("/rebalances/{id}/progress", reader, m.progress),
-		change("POST", "/rebalances/{id}/stop", long, giving(m.stop)),
-		change("POST", "/rebalances/{id}/pause", quick, m.steer((*rebalance.Run).Pause)),
-		change("POST", "/rebalances/{id}/resume", quick, m.steer((*rebalance.Run).Resume)),
-		change("POST", "/rebalances/{id}/abort-move", long, reading(m.abortMove)),
-		ask("POST", "/plan", long, reading(m.plan)),
-		get("/reports", giving(func(ctx context.Context, _ *http.Request) ([]rebalance.Report, error) { return m.cluster.Reports(ctx) })),
-		get("/reports/{id}", giving(func(ctx context.Context, r *http.Request) (*rebalance.Report, error) {
+		change("POST", "/rebalances/{id}/stop", long, withoutBody(m.stop)),
+		change("POST", "/rebalances/{id}/pause", quick, m.runCommand((*rebalance.Run).Pause)),
+		change("POST", "/rebalances/{id}/resume", quick, m.runCommand((*rebalance.Run).Resume)),
+		change("POST", "/rebalances/{id}/abort-move", long, withBody(m.abortMove)),
+		ask("POST", "/plan", long, withBody(m.plan)),
+		get("/reports", withoutBody(func(ctx context.Context, _ *http.Request) ([]rebalance.Report, error) { return m.cluster.Reports(ctx) })),
+		get("/reports/{id}", withoutBody(func(ctx context.Context, r *http.Request) (*rebalance.Report, error) {
 			return m.cluster.Report(ctx, r.PathValue("id"))
 		})),
-		get("/throttle", giving(func(context.Context, *http.Request) (rebalance.Throttle, error) { return m.cluster.Throttle(), nil })),
-		change("PUT", "/throttle", quick, reading(m.setThrottle)),
-		get("/maintenance", giving(m.maintenance)),
-		change("PUT", "/maintenance", quick, reading(m.startMaintenance)),
-		change("DELETE", "/maintenance", quick, giving(m.endMaintenance)),
-		get("/auto-failover", giving(func(context.Context, *http.Request) (rebalance.AutoFailover, error) {
+		get("/throttle", withoutBody(func(context.Context, *http.Request) (rebalance.Throttle, error) { return m.cluster.Throttle(), nil })),
+		change("PUT", "/throttle", quick, withBody(m.setThrottle)),
+		get("/maintenance", withoutBody(m.maintenance)),
+		change("PUT", "/maintenance", quick, withBody(m.startMaintenance)),
+		change("DELETE", "/maintenance", quick, withoutBody(m.endMaintenance)),
+		get("/auto-failover", withoutBody(func(context.Context, *http.Request) (rebalance.AutoFailover, error) {
 			return m.cluster.AutoFailover(), nil //nolint:contextcheck // it has a timeout of its own
 		})),
-		change("PUT", "/auto-failover", quick, reading(m.setAutoFailover)),
+		change("PUT", "/auto-failover", quick, withBody(m.setAutoFailover)),
 		change("POST", "/auto-failover/reset", quick, m.autoFailoverAfter((*rebalance.Cluster).ResetAutoFailover)),
 		change("DELETE", "/auto-failover/rebuild", quick, m.autoFailoverAfter((*rebalance.Cluster).CancelRebuild)),
-		get("/auto-failover/incidents", giving(func(context.Context, *http.Request) ([]cluster.Incident, error) { return m.cluster.Incidents(), nil })),
-		get("/retry", giving(m.pendingRetry)),
-		change("DELETE", "/retry", quick, giving(m.cancelRetry)),
+		get("/auto-failover/incidents", withoutBody(func(context.Context, *http.Request) ([]cluster.Incident, error) { return m.cluster.Incidents(), nil })),
+		get("/retry", withoutBody(m.pendingRetry)),
+		change("DELETE", "/retry", quick, withoutBody(m.cancelRetry)),
 
-		get("/nodes", giving(func(ctx context.Context, _ *http.Request) ([]rebalance.Member, error) { return m.cluster.Members(ctx) })),
-		create("/nodes", quick, reading(m.addNode)),
-		change("DELETE", "/nodes/{name}", quick, giving(m.removeNode)),
-		change("POST", "/nodes/{name}/add-back", long, reading(m.addBack)),
-		change("PATCH", "/nodes/{name}", long, reading(m.editNode)),
-		change("PATCH", "/nodes", long, reading(m.editNodes)),
-		change("POST", "/failover", long, reading(m.failover)),
-		ask("POST", "/failover/check", long, reading(m.checkFailover)),
+		get("/nodes", withoutBody(func(ctx context.Context, _ *http.Request) ([]rebalance.Member, error) { return m.cluster.Members(ctx) })),
+		create("/nodes", quick, withBody(m.addNode)),
+		change("DELETE", "/nodes/{name}", quick, withoutBody(m.removeNode)),
+		change("POST", "/nodes/{name}/add-back", long, withBody(m.addBack)),
+		change("PATCH", "/nodes/{name}", long, withBody(m.editNode)),
+		change("PATCH", "/nodes", long, withBody(m.editNodes)),
+		change("POST", "/failover", long, withBody(m.failover)),
+		ask("POST", "/failover/check", long, withBody(m.checkFailover)),
 
-		get("/users", giving(func(context.Context, *http.Request) (cluster.Users, error) { return m.cluster.Users(), nil })),
-		create("/users", quick, reading(m.addUser)),
-		change("PATCH", "/users", quick, reading(m.restoreUsers)),
-		change("PATCH", "/users/{name}", quick, reading(m.editUser)),
-		change("DELETE", "/users/{name}", quick, giving(m.removeUser)),
+		get("/users", withoutBody(func(context.Context, *http.Request) (cluster.Users, error) { return m.cluster.Users(), nil })),
+		create("/users", quick, withBody(m.addUser)),
+		change("PATCH", "/users", quick, withBody(m.restoreUsers)),
+		change("PATCH", "/users/{name}", quick, withBody(m.editUser)),
+		change("DELETE", "/users/{name}", quick, withoutBody(m.removeUser)),
 
-		get("/buckets", giving(m.buckets)),
-		create("/buckets", long, reading(m.createBucket)),
-		get("/buckets/{name}/map", giving(func(ctx context.Context, r *http.Request) (vbmap.Map, error) {
+		get("/buckets", withoutBody(m.buckets)),
+		create("/buckets", long, withBody(m.createBucket)),
+		get("/buckets/{name}/map", withoutBody(func(ctx context.Context, r *http.Request) (vbmap.Map, error) {
 			return m.cluster.Map(ctx, r.PathValue("name"))
 		})),
-		get("/buckets/{name}/explain", giving(m.explain)),
-		ask("GET", "/buckets/{name}/verify", long, giving(m.verify)),
-		change("PATCH", "/buckets/{name}", long, reading(m.editBucket)),
+		get("/buckets/{name}/explain", withoutBody(m.explain)),
+		ask("GET", "/buckets/{name}/verify", long, withoutBody(m.verify)),
+		change("PATCH", "/buckets/{name}", long, withBody(m.editBucket)),
 		change("DELETE", "/buckets/{name}", long, m.eraseBucket((*rebalance.Cluster).DeleteBucket)),
 		change("POST", "/buckets/{name}/flush", long, m.eraseBucket((*rebalance.Cluster).FlushBucket)),
-		change("DELETE", "/buckets/{name}/losses", quick, giving(m.acknowledgeLosses)),
-		change("POST", "/buckets/{name}/adopt", long, reading(m.adopt)),
-		change("POST", "/buckets/{name}/promote", long, reading(m.promote)),
-		change("POST", "/buckets/{name}/promote-kept", long, reading(m.promoteKept)),
-		change("PUT", "/buckets/{name}/backup", quick, reading(m.recordBackup)),
-		change("PUT", "/restoring", quick, reading(m.setRestoring)),
+		change("DELETE", "/buckets/{name}/losses", quick, withoutBody(m.acknowledgeLosses)),
+		change("POST", "/buckets/{name}/adopt", long, withBody(m.adopt)),
+		change("POST", "/buckets/{name}/promote", long, withBody(m.promote)),
+		change("POST", "/buckets/{name}/promote-kept", long, withBody(m.promoteKept)),
+		change("PUT", "/buckets/{name}/backup", quick, withBody(m.recordBackup)),
+		change("PUT", "/restoring", quick, withBody(m.setRestoring)),
 		stream("/store/backup", admin, m.backup),
-		change("POST", "/janitor", long, giving(m.janitor)),
+		change("POST", "/janitor", long, withoutBody(m.janitor)),
 	}
 }
 
 func (m *Manager) handler() http.Handler {
 	mux := http.NewServeMux()
 	for _, route := range m.routes() {
+		switch {
+		case route.serve != nil:
+		case route.role == admin:
+			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.audited(route.json)))
+		default:
+			route.serve = answer(route.timeout, route.status, route.json)
+		}
 		if strings.Contains(route.pattern, client.Prefix) {
 			route.serve = m.onlyLeader(route.serve)
 		}
-		mux.HandleFunc(route.pattern, m.only(route.role, route.serve))
+		mux.HandleFunc(route.pattern, m.requireRole(route.role, route.serve))
 	}
 	for _, pattern := range page.Patterns {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { page.Files(m.config.Managers, w, r) })
 	}
-	mux.HandleFunc("/", m.only(reader, func(w http.ResponseWriter, r *http.Request) {
+	mux.HandleFunc("/", m.requireRole(reader, func(w http.ResponseWriter, r *http.Request) {
 		refuse(w, &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("there is no %s %s", r.Method, r.URL.Path)})
 	}))
 	return mux
@@ -158,8 +163,8 @@ func healthz(context.Context, *http.Request) (map[string]string, error) {
 	return map[string]string{"status": "ok"}, nil
 }
 
-// command refuses requests that change something while the manager closes.
-func (m *Manager) command(next http.HandlerFunc) http.HandlerFunc {
+// unlessClosing refuses requests that change something while the manager closes.
+func (m *Manager) unlessClosing(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if closed(m.closing) {
 			refuse(w, errClosing)
@@ -182,11 +187,11 @@ func closed(c <-chan struct{}) bool {
 // errClosing refuses requests that come during Close.
 var errClosing = &client.Problem{Code: client.CodeClosing, Text: "the manager is closing"}
 
-// answer does the work, with a time limit, and sends its result.
-func (m *Manager) answer(limit time.Duration, status int, job work) http.HandlerFunc {
+// answer runs a handler with a timeout, and sends its result.
+func answer(timeout time.Duration, status int, job jsonHandler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		web.Extend(w, limit)
-		ctx, cancel := context.WithTimeout(r.Context(), limit)
+		web.Extend(w, timeout)
+		ctx, cancel := context.WithTimeout(r.Context(), timeout)
 		defer cancel()
 		out, err := job.do(ctx, r)
 		if err != nil {
@@ -197,128 +202,70 @@ func (m *Manager) answer(limit time.Duration, status int, job work) http.Handler
 	}
 }
 
-func (m *Manager) addNode(ctx context.Context, _ *http.Request, node rebalance.Node) (rebalance.Member, error) {
-	if err := addNode(ctx, m.cluster, node); err != nil {
-		return rebalance.Member{}, err
-	}
-	return m.member(ctx, node.Name)
+// jsonHandler answers a request with one JSON value. in and out are the types of the two bodies, from which openapi.json is generated; in is nil
+// if the request has no body.
+type jsonHandler struct {
+	do      func(ctx context.Context, r *http.Request) (any, error)
+	in, out reflect.Type
 }
 
-// addNode adds a node to the cluster.
-func addNode(ctx context.Context, cluster *rebalance.Cluster, node rebalance.Node) error {
-	optional := rebalance.NodeEdit{Agent: &node.Agent, External: &node.External, SystemPort: &node.SystemPort}
-	if err := cmp.Or(checkAddr("addr", node.Addr), checkEdit(optional)); err != nil {
-		return err
-	}
-	return cluster.AddNode(ctx, node)
+// withoutBody adapts a handler for requests without a body.
+func withoutBody[Out any](do func(ctx context.Context, r *http.Request) (Out, error)) jsonHandler {
+	return jsonHandler{do: func(ctx context.Context, r *http.Request) (any, error) { return do(ctx, r) }, out: reflect.TypeFor[Out]()}
 }
 
-func checkAddr(field, addr string) error {
-	why := config.AddrProblem(addr)
-	if field == "agent" {
-		why = config.AgentProblem(addr)
-	}
-	if why != "" {
-		return &web.FieldError{Field: field, Why: why}
-	}
-	return nil
-}
-
-func (m *Manager) editNode(ctx context.Context, r *http.Request, edit rebalance.NodeEdit) (rebalance.Member, error) {
-	if err := checkEdit(edit); err != nil {
-		return rebalance.Member{}, err
-	}
-	name := r.PathValue("name")
-	if err := m.cluster.EditNode(ctx, name, edit); err != nil {
-		return rebalance.Member{}, err
-	}
-	return m.member(ctx, name)
-}
-
-// editNodes edits several nodes at once.
-func (m *Manager) editNodes(ctx context.Context, _ *http.Request, edits map[string]rebalance.NodeEdit) ([]rebalance.Member, error) {
-	for _, edit := range edits {
-		if err := checkEdit(edit); err != nil {
+// withBody adapts a handler for requests with a JSON body.
+func withBody[In, Out any](do func(ctx context.Context, r *http.Request, in In) (Out, error)) jsonHandler {
+	return jsonHandler{in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](), do: func(ctx context.Context, r *http.Request) (any, error) {
+		in, err := read[In](r)
+		if err != nil {
 			return nil, err
 		}
-	}
-	if err := m.cluster.EditNodes(ctx, edits); err != nil {
-		return nil, err
-	}
-	members, err := m.cluster.Members(ctx)
-	return slices.DeleteFunc(members, func(member rebalance.Member) bool { _, edited := edits[member.Name]; return !edited }), err
+		return do(ctx, r, in)
+	}}
 }
 
-func checkEdit(edit rebalance.NodeEdit) error {
-	if port := edit.SystemPort; port != nil && (*port < 0 || *port > math.MaxUint16) {
-		return &web.FieldError{Field: "system_port", Why: fmt.Sprintf("%d must be 0 to %d", *port, math.MaxUint16)}
-	}
-	given := func(field string, addr *string) error {
-		if addr == nil || *addr == "" {
-			return nil
+// read decodes the JSON value in a request's body. A missing body counts as an empty object.
+func read[T any](r *http.Request) (in T, err error) {
+	defer func() {
+		if body, audited := r.Body.(*auditedBody); audited {
+			body.parsed = err == nil
+			if _, hides := any(in).(fmt.Formatter); hides { // such types have a password
+				body.start = fmt.Append(nil, in)
+			}
 		}
-		return checkAddr(field, *addr)
+	}()
+	decoder := json.NewDecoder(r.Body)
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&in); errors.Is(err, io.EOF) {
+		return in, nil
+	} else if err != nil {
+		return in, unreadable(err)
 	}
-	return cmp.Or(given("addr", &edit.Addr), given("agent", edit.Agent), given("external", edit.External))
+	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
+		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: there is something after the JSON value"}
+	}
+	return in, nil
 }
 
-func (m *Manager) removeNode(ctx context.Context, r *http.Request) (struct{}, error) {
-	return struct{}{}, m.cluster.RemoveNode(ctx, r.PathValue("name"))
-}
-
-func (m *Manager) janitor(ctx context.Context, _ *http.Request) (client.Janitor, error) {
-	report, err := m.cluster.Janitor(ctx)
-	if err != nil {
-		return client.Janitor{}, err
+// unreadable says why a body could not be decoded.
+func unreadable(err error) error {
+	if as[*http.MaxBytesError](err) {
+		return err
 	}
-	out := client.Janitor{JanitorReport: report, Problems: map[string][]string{}, Held: map[string][]rebalance.HeldVBucket{}}
-	for _, b := range report.Buckets {
-		note(out.Problems, out.Held, b.Name, b.Errs, b.Held)
-	}
-	missing, err := m.missing(ctx)
-	for _, b := range missing {
-		out.Problems[b.Name] = []string{b.String()}
-	}
-	return out, err
-}
-
-// note adds the problems of a bucket, if it has any.
-func note(problems map[string][]string, held map[string][]rebalance.HeldVBucket, bucket string, errs []error, byVB map[uint16]error) {
-	for _, err := range errs {
-		problems[bucket] = append(problems[bucket], err.Error())
-	}
-	for _, h := range cluster.DescribeHolds(byVB) {
-		problems[bucket], held[bucket] = append(problems[bucket], h.Reason), append(held[bucket], h)
-	}
-}
-
-func (m *Manager) tree(ctx context.Context, _ *http.Request) (client.Process, error) {
-	agents := m.cluster.AgentTrees(ctx) // agents first, because a hanging local supervisor would use up the remaining time
-	root, err := m.cluster.Tree(ctx)
-	tree := process(root)
-	for _, agent := range agents {
-		tree.Agents = append(tree.Agents, process(agent))
-	}
-	return tree, err
-}
-
-// process converts a node of the tree for an answer.
-func process(n supervisor.Node) client.Process {
-	p := client.Process{
-		ID: n.ID, Kind: n.Kind, Supervisor: n.Type == supervisor.TypeSupervisor, State: n.State, Since: n.Since,
-		Restarts: n.Restarts, Mailbox: n.MailboxLen,
-	}
-	if n.PID != nil {
-		p.PID = n.PID.String()
-	}
-	if n.LastExit != nil {
-		p.LastExit = n.LastExit.Error()
-	}
-	if n.Err != nil {
-		p.Error = n.Err.Error()
-	}
-	for _, child := range n.Children {
-		p.Children = append(p.Children, process(child))
+	p := &client.Problem{Code: client.CodeBadRequest, Text: "body: " + err.Error()}
+	if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		p.Field, p.Value = kind.Field, kind.Value
 	}
 	return p
+}
+
+// queryBool sets value to a query parameter, if that is given.
+func queryBool(r *http.Request, name string, value *bool) (err error) {
+	if text := r.URL.Query().Get(name); text != "" {
+		if *value, err = strconv.ParseBool(text); err != nil {
+			return &web.FieldError{Field: name, Value: strconv.Quote(text), Why: "must be true or false"}
+		}
+	}
+	return nil
 }

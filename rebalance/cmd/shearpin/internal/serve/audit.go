@@ -14,16 +14,16 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// audited wraps the work of a request that changes something: afterwards the log and the event log say who asked for it,
+// audited wraps the handler of a request that changes something: afterwards the log and the event log say who sent the request,
 // why, and how it ended. The reports of rebalances and failovers that follow from it say who and why too.
-func (m *Manager) audited(w work) work {
+func (m *Manager) audited(w jsonHandler) jsonHandler {
 	do := w.do
 	w.do = func(ctx context.Context, r *http.Request) (any, error) {
 		c, reason := callerOf(ctx), strings.ToValidUTF8(r.URL.Query().Get(client.ReasonKey), "\uFFFD")
-		if len(reason) > maxNoted {
-			return nil, &web.FieldError{Field: client.ReasonKey, Value: fmt.Sprintf("%d bytes", len(reason)), Why: fmt.Sprintf("must be at most %d", maxNoted)}
+		if len(reason) > maxAudited {
+			return nil, &web.FieldError{Field: client.ReasonKey, Value: fmt.Sprintf("%d bytes", len(reason)), Why: fmt.Sprintf("must be at most %d", maxAudited)}
 		}
-		body := &notedBody{ReadCloser: r.Body}
+		body := &auditedBody{ReadCloser: r.Body}
 		r.Body = body
 		out, err := do(rebalance.WithOrigin(ctx, rebalance.Origin{Who: c.who, Reason: reason}), r)
 		m.audit(c, describe(r, body), reason, err)
@@ -32,12 +32,12 @@ func (m *Manager) audited(w work) work {
 	return w
 }
 
-// maxNoted bounds a reason, and how much of a request's body an entry of the audit has, in bytes.
-const maxNoted = 1000
+// maxAudited bounds the reason and the request's body in an audit entry, in bytes.
+const maxAudited = 1000
 
 // audit writes one entry of the audit.
 func (m *Manager) audit(c caller, what, reason string, err error) {
-	entry := rebalance.Audit{Who: c.who, From: c.from, What: what, Reason: cut(reason, maxNoted), Err: err, At: time.Now()}
+	entry := rebalance.Audit{Who: c.who, From: c.from, What: what, Reason: cut(reason, maxAudited), Err: err, At: time.Now()}
 	fields := []any{"who", entry.Who, "from", entry.From, "what", entry.What, "reason", entry.Reason}
 	if err != nil {
 		fields = append(fields, "err", err)
@@ -48,25 +48,25 @@ func (m *Manager) audit(c caller, what, reason string, err error) {
 	}
 }
 
-// notedBody records the start of a request's body for the audit. It is only logged if the body was parsed successfully, because unexpected content may be
+// auditedBody records the start of a request's body for the audit. It is only logged if the body was parsed successfully, because unexpected content may be
 // secret.
-type notedBody struct {
+type auditedBody struct {
 	io.ReadCloser
-	start      []byte
-	understood bool
+	start  []byte
+	parsed bool
 }
 
-func (b *notedBody) Read(p []byte) (int, error) {
+func (b *auditedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
-	b.start = append(b.start, p[:min(n, maxNoted+1-len(b.start))]...)
+	b.start = append(b.start, p[:min(n, maxAudited+1-len(b.start))]...)
 	return n, err
 }
 
-// describe says what was asked for. body may be nil.
-func describe(r *http.Request, body *notedBody) string {
+// describe formats a request for the audit. body may be nil.
+func describe(r *http.Request, body *auditedBody) string {
 	what := r.Method + " " + r.URL.EscapedPath()
-	if body != nil && body.understood && len(body.start) > 0 {
-		what += " " + strings.Join(strings.Fields(cut(string(body.start), maxNoted)), " ")
+	if body != nil && body.parsed && len(body.start) > 0 {
+		what += " " + strings.Join(strings.Fields(cut(string(body.start), maxAudited)), " ")
 	}
 	return what
 }

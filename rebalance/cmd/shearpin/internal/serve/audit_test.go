@@ -25,7 +25,7 @@ func (s *site) audits() (entries []rebalance.LoggedEvent) {
 	return entries
 }
 
-func TestWhoChangedWhatAndWhy(t *testing.T) {
+func TestTheAuditRecordsWhoChangedWhatAndWhy(t *testing.T) {
 	s := newSite(t, "")
 	const odd = "disk \"full\" & 100 %\n\x1b[31m=?#ä"
 	status, _ := s.send(http.MethodPut, "/api/v1/throttle?reason="+url.QueryEscape(odd), `{ "moves_per_node": 2 }`, nil)

@@ -19,62 +19,68 @@ type configuration struct {
 	// reloading is held during a reload.
 	reloading sync.Mutex
 
-	mu   sync.Mutex
-	file *config.Config
-	is   client.Configuration // without the differences, which change all the time
+	mu     sync.Mutex
+	file   *config.Config
+	status client.Configuration // without the differences, which change all the time
 }
 
 func newConfiguration(file *config.Config) *configuration {
-	return &configuration{file: file, is: client.Configuration{File: file.Path, Read: time.Now()}}
+	return &configuration{file: file, status: client.Configuration{File: file.Path, Read: time.Now()}}
 }
 
-func (c *configuration) look() (*config.Config, client.Configuration) {
+// current returns the file as it was last accepted.
+func (c *configuration) current() *config.Config {
+	file, _ := c.snapshot()
+	return file
+}
+
+func (c *configuration) snapshot() (*config.Config, client.Configuration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.file, c.is
+	return c.file, c.status
 }
 
 // refused notes why the file was not accepted.
 func (c *configuration) refused(mistakes []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.is.Errors = mistakes
+	c.status.Errors = mistakes
 }
 
 func (c *configuration) accepted(file *config.Config, restart, errs []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.file = file
-	c.is.Read, c.is.Restart, c.is.Errors = time.Now(), restart, errs
+	c.status.Read, c.status.Restart, c.status.Errors = time.Now(), restart, errs
 }
 
 // status returns the status of the cluster and of its configuration.
 func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, error) {
 	status, err := m.cluster.Status(ctx)
-	file, is := m.configuration.look()
+	file, is := m.configuration.snapshot()
 	is.Differences = file.Compare(status.Members, status.Buckets)
 	is.Missing = m.missingBuckets(file, status.Buckets)
 	is.Expiring = m.expiring()
 	if m.isCreating() {
 		is.Differences = slices.DeleteFunc(is.Differences, missingBucket)
 	}
-	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().aged()}, err
+	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().withAge()}, err
 }
 
 // Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. A file with mistakes changes nothing; the
 // mistakes are returned as a *[client.Problem].
 func (m *Manager) Reload(ctx context.Context) (client.Reloaded, error) {
 	signal := caller{who: "signal", from: "SIGHUP"}
-	done, err := m.readAgain(rebalance.WithOrigin(ctx, rebalance.Origin{Who: signal.who}))
+	done, err := m.reloadFile(rebalance.WithOrigin(ctx, rebalance.Origin{Who: signal.who}))
 	m.audit(signal, "reload", "", err)
 	return done, err
 }
 
 func (m *Manager) reload(ctx context.Context, _ *http.Request) (client.Reloaded, error) {
-	return m.readAgain(ctx)
+	return m.reloadFile(ctx)
 }
 
-func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
+func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	if !m.enter(&m.starts) {
 		return client.Reloaded{}, errClosing
 	}
@@ -83,7 +89,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 	defer m.configuration.reloading.Unlock()
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), long) // the reload completes even if the caller has gone
 	defer cancel()
-	defer context.AfterFunc(m.life, cancel)() //nolint:contextcheck // the manager's end ends it, the caller's does not
+	defer context.AfterFunc(m.life, cancel)() //nolint:contextcheck // only closing the manager cancels the reload
 	file, _, err := config.Check(m.config.Path)
 	if err != nil {
 		mistakes := strings.Split(err.Error(), "\n")
@@ -93,7 +99,7 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 			Code: client.CodeBadConfig, Text: "the configuration stays as it was, because the file has mistakes:\n" + err.Error(),
 		}
 	}
-	before, _ := m.configuration.look()
+	before := m.configuration.current()
 	changed, _ := before.Changes(file)
 	_, restart := m.config.Changes(file)
 	errs := m.apply(ctx, before, file)
@@ -103,8 +109,8 @@ func (m *Manager) readAgain(ctx context.Context) (client.Reloaded, error) {
 	return client.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}, nil
 }
 
-// errNotSeeded says why a change has no effect.
-var errNotSeeded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use the commands nodes and buckets")
+// errNotReloaded is reported for changes that a reload ignores.
+var errNotReloaded = errors.New("a reload does not change nodes or buckets when the store is in etcd; use the commands nodes and buckets")
 
 // apply applies as much of a configuration as possible, and returns what was refused.
 func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs []string) {
@@ -130,7 +136,7 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	if m.config.Etcd != nil {
 		options.Nodes = nil
 		if changed, _ := before.Changes(file); slices.Contains(changed, "nodes") && !m.hasNodesOf(ctx, file) || slices.Contains(changed, "buckets") {
-			note(errNotSeeded)
+			note(errNotReloaded)
 		}
 	}
 	if err == nil {
@@ -138,7 +144,7 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 	}
 	note(err)
 	if m.config.Etcd == nil {
-		m.create(m.newBuckets(before, file)) //nolint:contextcheck // it goes on afterwards
+		m.startCreating(m.newBuckets(before, file)) //nolint:contextcheck // the work outlasts this call
 	}
 	return errs
 }
@@ -168,7 +174,7 @@ func missingBucket(d client.Difference) bool {
 	return d.Cluster == "" && strings.HasPrefix(d.Field, "buckets[") && strings.HasSuffix(d.Field, "]")
 }
 
-// logDifferences logs how the cluster differs from the configuration. Buckets that are missing are being created.
+// logDifferences logs how the cluster differs from the configuration. It skips missing buckets, because those are being created.
 func (m *Manager) logDifferences(ctx context.Context) {
 	if m.config.Etcd != nil {
 		return // with etcd, no differences are reported
@@ -177,7 +183,7 @@ func (m *Manager) logDifferences(ctx context.Context) {
 	if err != nil {
 		return // the cluster has logged the error
 	}
-	file, _ := m.configuration.look()
+	file := m.configuration.current()
 	for _, d := range file.Compare(status.Members, status.Buckets) {
 		if !missingBucket(d) {
 			m.log.Warn("configuration_differs", "file", file.Path, "line", d.Line, "field", d.Field, "text", d.Text)

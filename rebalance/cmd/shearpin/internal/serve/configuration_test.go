@@ -50,7 +50,7 @@ func TestTheConfigurationIsReadAgain(t *testing.T) {
 	require.Len(t, is.Errors, 1)
 	assert.Contains(t, is.Errors[0], `verify: "all" must be seqnos or data`)
 
-	// All that can change does; the rest is listed until the restart.
+	// Reloadable keys take effect; the others are listed until the restart.
 	const newToken = "fedcba9876543210"
 	require.NoError(t, os.WriteFile(filepath.Join(s.dir, "new"), []byte(newToken), 0o600))
 	save(strings.Replace(s.text, "token_file: token", "token_file: new", 1) + `log: {level: debug}
@@ -67,7 +67,7 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 	assert.Equal(t, http.StatusUnauthorized, code, "the old token")
 	require.Eventually(t, func() bool { _, cluster := status(); return len(cluster.Buckets) == 2 }, within, time.Millisecond)
 
-	// What commands have changed since stays, and is listed with what ends the difference.
+	// Changes made by commands stay, and are listed as differences with advice.
 	save(strings.Replace(s.text, "store:", "  - {name: n6, addr: \"127.0.0.1:1\"}\nstore:", 1) + "buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}]\n")
 	_, err = s.manager.Reload(t.Context())
 	require.NoError(t, err)
@@ -92,8 +92,8 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 	}, texts)
 }
 
-// At the start that would be a second manager. One that is running has more to do than this bucket.
-func TestABucketOfAnotherManagerInANewConfigurationDoesNotEndThisOne(t *testing.T) {
+// At the start, a bucket of another manager is fatal. A running manager must keep serving its other buckets.
+func TestReloadingABucketOfAnotherManagerIsNotFatal(t *testing.T) {
 	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	s.ready()
 	s.close()
@@ -116,7 +116,7 @@ func TestABucketOfAnotherManagerInANewConfigurationDoesNotEndThisOne(t *testing.
 	}
 }
 
-// noticed tells seen of a message in the log.
+// noticed signals seen when a message appears in the log.
 type noticed struct {
 	slog.Handler
 	message string

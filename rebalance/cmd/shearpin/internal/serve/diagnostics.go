@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"maps"
 	"net/http"
 	"runtime"
@@ -14,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -21,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/collect"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/supervisor"
 )
 
 // This file serves the data for bug reports, which shearpin collect requests.
@@ -28,16 +31,13 @@ import (
 // diagnostics returns the function that writes each part, by the last element of its path.
 func (m *Manager) diagnostics() map[string]func(ctx context.Context, w io.Writer) error {
 	return map[string]func(ctx context.Context, w io.Writer) error{
-		"version": func(_ context.Context, w io.Writer) error { return Version(w) },
-		"configuration": func(_ context.Context, w io.Writer) error {
-			file, _ := m.configuration.look()
-			return file.Write(w)
-		},
-		"log":          func(_ context.Context, w io.Writer) error { return m.tail.writeTo(w) },
-		"goroutines":   func(_ context.Context, w io.Writer) error { return pprof.Lookup("goroutine").WriteTo(w, 2) },
-		"replications": m.writeReplications,
-		"nodes":        m.writeNodes,
-		"engines":      m.writeEngineLogs,
+		"version":       func(_ context.Context, w io.Writer) error { return Version(w) },
+		"configuration": func(_ context.Context, w io.Writer) error { return m.configuration.current().Write(w) },
+		"log":           func(_ context.Context, w io.Writer) error { return m.tail.writeTo(w) },
+		"goroutines":    func(_ context.Context, w io.Writer) error { return pprof.Lookup("goroutine").WriteTo(w, 2) },
+		"replications":  m.writeReplications,
+		"nodes":         m.writeNodes,
+		"engines":       m.writeEngineLogs,
 	}
 }
 
@@ -63,14 +63,14 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	var text bytes.Buffer
-	file, _ := m.configuration.look()
+	file := m.configuration.current()
 	hide := collect.Hider(append(m.config.Secrets(), file.Secrets()...))
 	if err := write(ctx, &text); err != nil {
 		if text.Len() == 0 {
 			refuse(w, err)
 			return
 		}
-		w.Header().Set(client.IncompleteHeader, strconv.QuoteToASCII(cut(string(hide([]byte(err.Error()))), maxNoted)))
+		w.Header().Set(client.IncompleteHeader, strconv.QuoteToASCII(cut(string(hide([]byte(err.Error()))), maxAudited)))
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -87,7 +87,7 @@ func Version(w io.Writer) error {
 	return err
 }
 
-// writeReplications writes the flight recorder of each replication. One that is down shows that of its last crash.
+// writeReplications writes the flight recorder of each replication. For a replication that is down, it writes the recording of the last crash.
 func (m *Manager) writeReplications(ctx context.Context, w io.Writer) error {
 	for _, r := range m.cluster.Replications(ctx) {
 		s := r.Status
@@ -98,8 +98,7 @@ func (m *Manager) writeReplications(ctx context.Context, w io.Writer) error {
 		flight := r.Flight
 		if s.LastError != nil {
 			fmt.Fprintf(w, "  last error: %v\n", s.LastError)
-			var crash *dcp.CrashError
-			if errors.As(s.LastError, &crash) && flight == nil {
+			if crash, ok := errors.AsType[*dcp.CrashError](s.LastError); ok && flight == nil {
 				flight = crash.Flight
 			}
 		}
@@ -148,4 +147,78 @@ func (m *Manager) nodesOf(status rebalance.Status) (nodes []collect.Node) {
 		})
 	}
 	return nodes
+}
+
+func (m *Manager) tree(ctx context.Context, _ *http.Request) (client.Process, error) {
+	agents := m.cluster.AgentTrees(ctx) // agents first, because a hanging local supervisor would use up the remaining time
+	root, err := m.cluster.Tree(ctx)
+	tree := process(root)
+	for _, agent := range agents {
+		tree.Agents = append(tree.Agents, process(agent))
+	}
+	return tree, err
+}
+
+// process converts a node of the tree for an answer.
+func process(n supervisor.Node) client.Process {
+	p := client.Process{
+		ID: n.ID, Kind: n.Kind, Supervisor: n.Type == supervisor.TypeSupervisor, State: n.State, Since: n.Since,
+		Restarts: n.Restarts, Mailbox: n.MailboxLen,
+	}
+	if n.PID != nil {
+		p.PID = n.PID.String()
+	}
+	if n.LastExit != nil {
+		p.LastExit = n.LastExit.Error()
+	}
+	if n.Err != nil {
+		p.Error = n.Err.Error()
+	}
+	for _, child := range n.Children {
+		p.Children = append(p.Children, process(child))
+	}
+	return p
+}
+
+// tailSize is how much of the log is kept for bug reports, in bytes.
+const tailSize = 2 << 20
+
+// tail keeps the last lines of a log.
+type tail struct {
+	mu   sync.Mutex
+	text []byte
+}
+
+// keepTail returns a logger that also keeps its last lines. They are kept from level info up, even if the log itself has a higher level.
+func keepTail(ctx context.Context, log *slog.Logger) (*slog.Logger, *tail) {
+	level := slog.LevelInfo
+	if log.Enabled(ctx, slog.LevelDebug) {
+		level = slog.LevelDebug
+	}
+	t := &tail{}
+	return slog.New(slog.NewMultiHandler(log.Handler(), slog.NewJSONHandler(t, &slog.HandlerOptions{Level: level}))), t
+}
+
+// Write takes one line.
+func (t *tail) Write(line []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.text)+len(line) > tailSize {
+		rest := t.text[len(t.text)/2:]
+		rest = rest[bytes.IndexByte(rest, '\n')+1:]
+		t.text = append(make([]byte, 0, tailSize), rest...)
+	}
+	if len(t.text)+len(line) <= tailSize {
+		t.text = append(t.text, line...)
+	}
+	return len(line), nil
+}
+
+// writeTo writes the lines that were kept.
+func (t *tail) writeTo(w io.Writer) error {
+	t.mu.Lock()
+	text := bytes.Clone(t.text)
+	t.mu.Unlock()
+	_, err := w.Write(text)
+	return err
 }

@@ -23,3 +23,6 @@ func Routes() (patterns []string) {
 	}
 	return patterns
 }
+
+// Ready is closed when all configured buckets exist.
+func (m *Manager) Ready() <-chan struct{} { return m.ready }

@@ -28,11 +28,11 @@ func (m *Manager) failover(ctx context.Context, _ *http.Request, in client.Failo
 		return nil, err
 	}
 	out := failoverAnswer(report)
-	out.Short = m.shortOf(ctx)
+	out.Short = m.nodesShortOfRoom(ctx)
 	return out, nil
 }
 
-// checkFailover tells what a failover would do.
+// checkFailover reports what a failover would do.
 func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in rebalance.FailoverRequest) (client.Failover, error) {
 	report, err := m.cluster.CheckFailover(ctx, in)
 	if err != nil {
@@ -44,14 +44,14 @@ func (m *Manager) checkFailover(ctx context.Context, _ *http.Request, in rebalan
 func failoverAnswer(report *rebalance.FailoverReport) client.Failover {
 	out := client.Failover{FailoverReport: report, Problems: map[string][]string{}, Held: map[string][]rebalance.HeldVBucket{}}
 	for _, b := range report.Buckets {
-		note(out.Problems, out.Held, b.Name, b.Errs, b.Refused)
+		addProblems(out.Problems, out.Held, b.Name, b.Errs, b.Refused)
 	}
 	return out
 }
 
-// shortOf returns the nodes that lack room for the next rebalance. It only waits briefly for them.
-func (m *Manager) shortOf(ctx context.Context) (short []rebalance.NodeRoom) {
-	ctx, cancel := context.WithTimeout(ctx, shortLimit)
+// nodesShortOfRoom returns the nodes that lack room for the next rebalance. It only waits briefly for them.
+func (m *Manager) nodesShortOfRoom(ctx context.Context) (short []rebalance.NodeRoom) {
+	ctx, cancel := context.WithTimeout(ctx, roomCheckTimeout)
 	defer cancel()
 	plan, err := m.cluster.Plan(ctx, rebalance.Request{})
 	if err != nil {
@@ -65,8 +65,8 @@ func (m *Manager) shortOf(ctx context.Context) (short []rebalance.NodeRoom) {
 	return short
 }
 
-// shortLimit is how long the check for room may delay the answer to a failover.
-const shortLimit = 2 * time.Second
+// roomCheckTimeout is how long the check for room may delay the answer to a failover.
+const roomCheckTimeout = 2 * time.Second
 
 // setAutoFailover changes the conditions for automatic failovers.
 func (m *Manager) setAutoFailover(ctx context.Context, _ *http.Request, in rebalance.AutoFailoverSettings) (rebalance.AutoFailover, error) {
@@ -74,16 +74,6 @@ func (m *Manager) setAutoFailover(ctx context.Context, _ *http.Request, in rebal
 		return rebalance.AutoFailover{}, err
 	}
 	return m.cluster.AutoFailover(), nil //nolint:contextcheck // it has a timeout of its own
-}
-
-// promote chooses one of the copies of a vbucket.
-func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promotion) (client.Promotion, error) {
-	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)
-}
-
-// promoteKept makes kept copies active.
-func (m *Manager) promoteKept(ctx context.Context, r *http.Request, in rebalance.KeptPromotion) (rebalance.Divergence, error) {
-	return m.cluster.PromoteKept(ctx, r.PathValue("name"), in)
 }
 
 // addBack adds back a node that was failed over.
@@ -133,20 +123,9 @@ func (m *Manager) addBack(ctx context.Context, r *http.Request, in client.AddBac
 	return done, err
 }
 
-// member looks a node up in the store; the zero Member if it is unknown.
-func (m *Manager) member(ctx context.Context, name string) (rebalance.Member, error) {
-	members, err := m.cluster.Members(ctx)
-	for _, member := range members {
-		if member.Name == name {
-			return member, err
-		}
-	}
-	return rebalance.Member{}, err
-}
-
 // autoFailoverAfter carries out a command, and answers with the state of automatic failover.
-func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Context) error) work {
-	return giving(func(ctx context.Context, _ *http.Request) (rebalance.AutoFailover, error) {
+func (m *Manager) autoFailoverAfter(command func(*rebalance.Cluster, context.Context) error) jsonHandler {
+	return withoutBody(func(ctx context.Context, _ *http.Request) (rebalance.AutoFailover, error) {
 		err := command(m.cluster, ctx)
 		return m.cluster.AutoFailover(), err //nolint:contextcheck // it has a timeout of its own
 	})

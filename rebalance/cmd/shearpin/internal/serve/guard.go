@@ -2,13 +2,11 @@ package serve
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"log/slog"
 	"net"
 	"net/http"
-	"reflect"
 	"strings"
 	"sync/atomic"
 
@@ -17,49 +15,51 @@ import (
 )
 
 const (
-	// maxBody bounds a request, in bytes, and maxPlan an admin's request with a plan: the largest bucket makes some 20 MiB.
+	// maxBody bounds a request's body, in bytes. maxPlan bounds an admin's request with a plan, which takes some 20 MiB for the largest bucket.
 	maxBody = 1 << 20
 	maxPlan = 64 << 20
 	// maxRequests limits the concurrent requests of each class of callers on one address.
 	maxRequests = 64
 )
 
-// door rejects cross-site requests, and identifies the callers of all others. The routes check permissions.
-type door struct {
-	inside http.Handler
+// guard rejects cross-site requests, and identifies the callers of all others. The routes check permissions.
+type guard struct {
+	listener net.Listener
+	next     http.Handler
 	// access has the tokens for TCP. It is nil on the unix socket, where the connection identifies the caller.
 	access *atomic.Pointer[access]
 	// anyHost accepts requests whose Host header names another machine.
 	anyHost bool
-	// room has an entry for each request in progress. Streams have their own quota because they last long, and admins have one so that readers can't lock
+	// These semaphores limit the requests in progress. Streams have their own quota because they last long, and admins have one so that readers can't lock
 	// them out.
-	room, streams, admins chan struct{}
+	requests, streams, admins chan struct{}
 }
 
-// newDoor returns the door for one address. Each has its own quotas, so that callers over TCP cannot lock out those on the unix socket.
-func newDoor(inside http.Handler) *door {
-	return &door{
-		inside: inside, room: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxRequests), admins: make(chan struct{}, maxRequests),
+// newGuard returns the guard for one listener. Each has its own quotas, so that callers over TCP cannot lock out those on the unix socket.
+func newGuard(listener net.Listener, next http.Handler) *guard {
+	return &guard{
+		listener: listener, next: next,
+		requests: make(chan struct{}, maxRequests), streams: make(chan struct{}, maxRequests), admins: make(chan struct{}, maxRequests),
 	}
 }
 
-func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	if err := d.check(r); err != nil {
+func (g *guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if err := g.check(r); err != nil {
 		refuse(w, err)
 		return
 	}
-	if d.access != nil {
-		if c, known := d.access.Load().caller(r); known {
+	if g.access != nil {
+		if c, known := g.access.Load().caller(r); known {
 			r = r.WithContext(withCaller(r.Context(), c))
 		}
 	}
 	path, isAdmin := strings.TrimPrefix(r.URL.Path, client.Prefix), callerOf(r.Context()).role == admin
-	share := d.room
+	share := g.requests
 	switch {
 	case path == "/live", path == "/events" && r.URL.Query().Has("follow"):
-		share = d.streams
+		share = g.streams
 	case isAdmin:
-		share = d.admins
+		share = g.admins
 	}
 	select {
 	case share <- struct{}{}:
@@ -75,18 +75,18 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		limit *= 2 // the stored users alone may reach the usual limit
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, limit)
-	d.inside.ServeHTTP(w, r)
+	g.next.ServeHTTP(w, r)
 }
 
 // check says why a request is refused, or nil. Over the unix socket the Host header does not matter, unless a browser has sent the
 // request: ssh may have forwarded a port to the socket, where nobody needs a token, and any site can point its name at that port.
-func (d *door) check(r *http.Request) *client.Problem {
-	if status, err := web.Check(r, web.Callers{AnyHost: d.anyHost || d.access == nil && !fromBrowser(r), OwnPage: true}); err != nil {
+func (g *guard) check(r *http.Request) *client.Problem {
+	if status, err := web.Check(r, web.Callers{AnyHost: g.anyHost || g.access == nil && !fromBrowser(r), OwnPage: true}); err != nil {
 		p := &client.Problem{Code: client.CodeForbidden, Text: err.Error(), Field: err.Field, Value: fmt.Sprint(err.Value)}
 		if status == http.StatusUnsupportedMediaType {
 			p.Code = client.CodeNotJSON
 		}
-		if err.Field == "Host" && d.access != nil {
+		if err.Field == "Host" && g.access != nil {
 			p.Text += "; behind a proxy, set control.anywhere: true"
 		}
 		return p
@@ -102,61 +102,52 @@ func fromBrowser(r *http.Request) bool {
 		port != "" && strings.EqualFold(r.Header.Get("Connection"), "keep-alive")
 }
 
-// work answers a request. in and out are the types of the two bodies, which a test compares with openapi.json; in is nil if there is none.
-type work struct {
-	do      func(ctx context.Context, r *http.Request) (any, error)
-	in, out reflect.Type
+// closeListeners closes listeners that have not been served yet.
+func closeListeners(guards []*guard) {
+	for _, g := range guards {
+		_ = g.listener.Close()
+	}
 }
 
-// giving wraps a handler for requests without a body.
-func giving[Out any](do func(ctx context.Context, r *http.Request) (Out, error)) work {
-	return work{do: func(ctx context.Context, r *http.Request) (any, error) { return do(ctx, r) }, out: reflect.TypeFor[Out]()}
-}
-
-// reading wraps a handler for requests with a JSON body.
-func reading[In, Out any](do func(ctx context.Context, r *http.Request, in In) (Out, error)) work {
-	return work{in: reflect.TypeFor[In](), out: reflect.TypeFor[Out](), do: func(ctx context.Context, r *http.Request) (any, error) {
-		in, err := read[In](r)
+// listen opens the listeners of the control API. Connections queue until they are served.
+func (m *Manager) listen(ctx context.Context) (all []*guard, err error) {
+	handler := m.handler()
+	c := m.config.Control
+	if c.Socket != "" {
+		listener, err := listenSocket(ctx, m.config.Resolve(c.Socket))
 		if err != nil {
-			return nil, err
+			return all, err
 		}
-		return do(ctx, r, in)
-	}}
+		m.background.Go(func() { listener.keep(m.life, m.log) })
+		all = append(all, newGuard(listener, handler))
+	}
+	if c.Listen != "" {
+		if err := m.loadAccess(m.config); err != nil {
+			return all, err
+		}
+		listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", c.Listen)
+		if err != nil {
+			return all, fmt.Errorf("control: %w", err)
+		}
+		tcp := newGuard(m.encrypted(listener), handler)
+		tcp.access, tcp.anyHost = &m.access, c.Anywhere || c.TLS != nil
+		all, m.addr = append(all, tcp), listener.Addr().String()
+	}
+	return all, nil
 }
 
-// read decodes the JSON value in a request's body. A missing body counts as an empty object.
-func read[T any](r *http.Request) (in T, err error) {
-	defer func() {
-		if body, audited := r.Body.(*notedBody); audited {
-			body.understood = err == nil
-			if _, hides := any(in).(fmt.Formatter); hides { // such types have a password
-				body.start = fmt.Append(nil, in)
+// serve serves the listeners until the manager closes.
+func (m *Manager) serve(guards []*guard) {
+	for _, g := range guards {
+		server := web.NewServer(g)
+		server.ErrorLog = slog.NewLogLogger(serverLog{m.log.Handler()}, slog.LevelWarn)
+		server.BaseContext = func(net.Listener) context.Context { return m.life }
+		server.ConnContext = identifyPeer
+		m.servers = append(m.servers, server)
+		m.background.Go(func() {
+			if err := server.Serve(g.listener); !errors.Is(err, http.ErrServerClosed) {
+				m.fail(fmt.Errorf("control: %w", err))
 			}
-		}
-	}()
-	decoder := json.NewDecoder(r.Body)
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&in); errors.Is(err, io.EOF) {
-		return in, nil
-	} else if err != nil {
-		return in, unreadable(err)
+		})
 	}
-	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: there is something after the JSON value"}
-	}
-	return in, nil
-}
-
-// unreadable says why a body could not be decoded.
-func unreadable(err error) error {
-	var long *http.MaxBytesError
-	if errors.As(err, &long) {
-		return err
-	}
-	p := &client.Problem{Code: client.CodeBadRequest, Text: "body: " + err.Error()}
-	var kind *json.UnmarshalTypeError
-	if errors.As(err, &kind) {
-		p.Field, p.Value = kind.Field, kind.Value
-	}
-	return p
 }

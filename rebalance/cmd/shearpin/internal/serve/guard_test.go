@@ -16,10 +16,10 @@ import (
 )
 
 // A request that starts and then stalls is dropped, and does not occupy its place forever.
-func TestABodyThatDoesNotComeIsGivenUp(t *testing.T) {
+func TestAStalledRequestBodyTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		inside := (&Manager{}).answer(quick, http.StatusOK, reading(func(_ context.Context, _ *http.Request, in client.Move) (any, error) { return in, nil }))
-		status := webtest.Ask(t, web.NewServer(newDoor(inside)),
+		inside := answer(quick, http.StatusOK, withBody(func(_ context.Context, _ *http.Request, in client.Move) (any, error) { return in, nil }))
+		status := webtest.Ask(t, web.NewServer(newGuard(nil, inside)),
 			"POST / HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 20\r\n\r\n{")
 		assert.Equal(t, http.StatusBadRequest, status)
 	})
@@ -27,7 +27,7 @@ func TestABodyThatDoesNotComeIsGivenUp(t *testing.T) {
 
 func TestOpenPagesLeaveRoomForOtherRequests(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := newDoor(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		d := newGuard(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == client.Prefix+"/live" {
 				<-r.Context().Done()
 			}
@@ -46,8 +46,8 @@ func TestOpenPagesLeaveRoomForOtherRequests(t *testing.T) {
 	})
 }
 
-func TestARefusedHostIsToldTheKeyThatHelps(t *testing.T) {
-	d := newDoor(nil)
+func TestARefusedHostHeaderMentionsControlAnywhere(t *testing.T) {
+	d := newGuard(nil, nil)
 	d.access = new(atomic.Pointer[access])
 	assert.ErrorContains(t, d.check(httptest.NewRequestWithContext(t.Context(), http.MethodGet, "http://proxy.test/", nil)), "control.anywhere")
 }

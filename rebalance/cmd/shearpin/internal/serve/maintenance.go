@@ -17,7 +17,8 @@ func (m *Manager) maintenance(context.Context, *http.Request) (client.Maintenanc
 
 func (m *Manager) startMaintenance(ctx context.Context, r *http.Request, in client.MaintenanceRequest) (client.Maintenance, error) {
 	if in.For <= 0 || in.For.Duration() > longestMaintenance {
-		return client.Maintenance{}, &web.FieldError{Field: "for_s", Value: float64(in.For), Why: fmt.Sprintf("must be more than 0 and at most %.0f", longestMaintenance.Seconds())}
+		why := fmt.Sprintf("must be more than 0 and at most %.0f", longestMaintenance.Seconds())
+		return client.Maintenance{}, &web.FieldError{Field: "for_s", Value: float64(in.For), Why: why}
 	}
 	if _, err := m.cluster.StartMaintenance(ctx, in.For.Duration(), ""); err != nil {
 		return client.Maintenance{}, err

@@ -16,8 +16,8 @@ import (
 // nothing is a fault that never strikes.
 var nothing = fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDeleteBucket}}, Do: fault.Drop{}}
 
-// During a maintenance a manager makes no bucket, but those that are there make it ready.
-func TestAManagerThatStartsDuringAMaintenance(t *testing.T) {
+// During a maintenance window a manager creates no bucket, but it is ready if its buckets exist.
+func TestNoBucketIsCreatedDuringAMaintenanceWindow(t *testing.T) {
 	const orders = "buckets: [{name: orders, vbuckets: 4, replicas: 0}]\n"
 	s := newSite(t, orders)
 	s.ready()

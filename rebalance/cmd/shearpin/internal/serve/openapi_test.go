@@ -90,8 +90,8 @@ func describeAPI(t *testing.T) object {
 	uses, s := usesOf(t, routes), &schemas{t: t, named: object{}, types: map[string]reflect.Type{}, comments: map[string]string{}}
 	s.read("rebalance/client", "rebalance/cluster", "rebalance/vbmap")
 	for _, r := range routes { // first, because nothing is required in a request, and some types are in answers too
-		if r.work.in != nil {
-			s.of(r.work.in)
+		if r.json.in != nil {
+			s.of(r.json.in)
 		}
 	}
 	s.answering = true
@@ -133,11 +133,11 @@ func (s *schemas) operation(r route, uses []use) object {
 	for _, u := range uses {
 		about, query = append(about, s.comments["client.Client."+u.method]), append(query, u.query...)
 		switch {
-		case u.answer == nil || r.work.out == nil:
-		case r.work.out.Kind() == reflect.Interface: // it depends on the request
+		case u.answer == nil || r.json.out == nil:
+		case r.json.out.Kind() == reflect.Interface: // it depends on the request
 			answers = append(answers, s.of(u.answer))
 		default:
-			assert.Equalf(s.t, r.work.out, u.answer, "%s returns another type than %s", u.method, r.pattern)
+			assert.Equalf(s.t, r.json.out, u.answer, "%s returns another type than %s", u.method, r.pattern)
 		}
 	}
 	status, answer := http.StatusOK, object{"description": "Done."}
@@ -149,10 +149,10 @@ func (s *schemas) operation(r route, uses []use) object {
 	case answers != nil:
 		answer["content"] = content("application/json", object{"anyOf": answers})
 	default:
-		require.NotNilf(s.t, r.work.out, "%s is missing in streams", r.pattern)
-		schema := s.of(r.work.out)
-		if r.work.out.Kind() == reflect.Slice {
-			schema = s.orNull(r.work.out)
+		require.NotNilf(s.t, r.json.out, "%s is missing in streams", r.pattern)
+		schema := s.of(r.json.out)
+		if r.json.out.Kind() == reflect.Slice {
+			schema = s.orNull(r.json.out)
 		}
 		status, answer["content"] = r.status, content("application/json", schema)
 	}
@@ -163,10 +163,10 @@ func (s *schemas) operation(r route, uses []use) object {
 	if r.role == anybody {
 		o["security"] = []object{}
 	}
-	if r.work.in != nil {
-		o["requestBody"] = object{"content": content("application/json", s.of(r.work.in))}
+	if r.json.in != nil {
+		o["requestBody"] = object{"content": content("application/json", s.of(r.json.in))}
 	}
-	if r.role == admin && r.work.do != nil {
+	if r.role == admin && r.json.do != nil {
 		query = append(query, client.ReasonKey)
 	}
 	if all := s.parameters(r.pattern, query); all != nil {
@@ -207,10 +207,10 @@ func usesOf(t *testing.T, routes []route) map[string][]use {
 	mux, asked := http.NewServeMux(), make(chan *http.Request, 1)
 	for _, r := range routes {
 		mux.HandleFunc(r.pattern, func(w http.ResponseWriter, request *http.Request) {
-			if r.work.in != nil {
+			if r.json.in != nil {
 				body := json.NewDecoder(request.Body)
 				body.DisallowUnknownFields()
-				assert.NoErrorf(t, body.Decode(reflect.New(r.work.in).Interface()), "the client sends %s another body", r.pattern)
+				assert.NoErrorf(t, body.Decode(reflect.New(r.json.in).Interface()), "the client sends %s another body", r.pattern)
 			}
 			asked <- request
 			fmt.Fprint(w, "null")

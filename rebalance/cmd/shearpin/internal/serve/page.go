@@ -19,8 +19,8 @@ func (m *Manager) newLive() *page.Live {
 	})
 }
 
-// showLive serves the stream of a page. It ends when tokens are replaced, so that the browser has to authenticate again.
-func (m *Manager) showLive(w http.ResponseWriter, r *http.Request) {
+// streamLive serves the stream of a page. It ends when tokens are replaced, so that the browser has to authenticate again.
+func (m *Manager) streamLive(w http.ResponseWriter, r *http.Request) {
 	c := callerOf(r.Context())
-	m.live.Stream(w, r, page.Viewer{Name: c.who, Admin: c.role == admin, Allowed: func() bool { return c.by == nil || c.by == m.access.Load() }})
+	m.live.Stream(w, r, page.Viewer{Name: c.who, Admin: c.role == admin, Allowed: func() bool { return c.tokens == nil || c.tokens == m.access.Load() }})
 }

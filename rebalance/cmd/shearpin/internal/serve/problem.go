@@ -68,8 +68,8 @@ func is(target error) func(error) bool {
 }
 
 func as[E error](err error) bool {
-	var e E
-	return errors.As(err, &e)
+	_, ok := errors.AsType[E](err)
+	return ok
 }
 
 // NewProblem converts an error for an answer, with its HTTP status.
@@ -85,13 +85,11 @@ func NewProblem(err error) (status int, p *client.Problem) {
 			break
 		}
 	}
-	var lost *rebalance.DocumentsLostError
-	if errors.As(err, &lost) {
+	if lost, ok := errors.AsType[*rebalance.DocumentsLostError](err); ok {
 		p.Documents, p.Field = &lost.Documents, "confirm"
 	}
 	_ = errors.As(err, &p.Unsafe)
-	var field *web.FieldError
-	if errors.As(err, &field) {
+	if field, ok := errors.AsType[*web.FieldError](err); ok {
 		p.Field, p.Value = field.Field, fmt.Sprint(field.Value)
 	}
 	return status, p

@@ -10,11 +10,11 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // readyz reports the manager as ready once the configured buckets exist and its nodes have accepted its login. Nodes that are down are listed, but don't
 // affect readiness: that is when the manager is needed most. No token is required, so the answer contains no addresses or user names.
-
 func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness, error) {
 	switch {
 	case closed(m.closing):
@@ -39,7 +39,7 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 		return client.Readiness{}, &client.Problem{Code: client.CodeNotReady, Text: err.Error(), Cause: rebalance.Causes(err)}
 	}
 	nodes := active(members, m.cluster.NodeStatuses())
-	if shutOut(nodes) {
+	if lockedOut(nodes) {
 		return client.Readiness{}, unready("no node accepts the manager's connection", down(nodes))
 	}
 	if m.config.Etcd != nil && !reachesAgent(nodes) && m.fitness() != nil {
@@ -69,18 +69,12 @@ func active(members []rebalance.Member, nodes []rebalance.NodeStatus) (rest []re
 	return rest
 }
 
-// shutOut reports whether the manager is locked out by its own configuration: no node is up, and at least one is running but refuses the manager.
-func shutOut(nodes []rebalance.NodeStatus) bool {
-	refused := false
-	for _, n := range nodes {
-		switch {
-		case n.State == rebalance.NodeUp:
-			return false
-		case n.Problem == rebalance.NodeLogin, n.Problem == rebalance.NodeTLS, n.Problem == rebalance.NodeForeign:
-			refused = true
-		}
-	}
-	return refused
+// lockedOut reports whether the manager is locked out by its own configuration: no node is up, and at least one is running but refuses the manager.
+func lockedOut(nodes []rebalance.NodeStatus) bool {
+	up := func(n rebalance.NodeStatus) bool { return n.State == rebalance.NodeUp }
+	return !slices.ContainsFunc(nodes, up) && slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool {
+		return n.Problem == rebalance.NodeLogin || n.Problem == rebalance.NodeTLS || n.Problem == rebalance.NodeForeign
+	})
 }
 
 // down names the nodes that have a problem.
@@ -95,17 +89,10 @@ func down(nodes []rebalance.NodeStatus) (missing []string) {
 
 // awaitNodes waits until the state of each node is known, which takes no longer than Limits.Frozen.
 func (m *Manager) awaitNodes() {
-	ticker := time.NewTicker(50 * time.Millisecond)
-	defer ticker.Stop()
-	for unknown(m.cluster.NodeStatuses()) {
-		select {
-		case <-ticker.C:
-		case <-m.life.Done():
+	unknown := func(n rebalance.NodeStatus) bool { return n.State == rebalance.NodeUnknown && n.Problem == "" }
+	for slices.ContainsFunc(m.cluster.NodeStatuses(), unknown) {
+		if !timing.Sleep(m.life, 50*time.Millisecond) {
 			return
 		}
 	}
-}
-
-func unknown(nodes []rebalance.NodeStatus) bool {
-	return slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool { return n.State == rebalance.NodeUnknown && n.Problem == "" })
 }

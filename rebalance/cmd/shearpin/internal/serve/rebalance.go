@@ -24,7 +24,7 @@ func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 	return request, nil
 }
 
-// blameRemove names the field of a request that was refused because it leaves no nodes.
+// blameRemove turns [rebalance.ErrNoNodesLeft] into an error about the request's field remove.
 func blameRemove(in client.RebalanceRequest, err error) error {
 	if errors.Is(err, rebalance.ErrNoNodesLeft) {
 		return &web.FieldError{Field: "remove", Value: strings.Join(in.Remove, ", "), Why: "would leave no nodes"}
@@ -36,7 +36,7 @@ func (m *Manager) plan(ctx context.Context, _ *http.Request, in client.Rebalance
 	if len(in.Add) > 0 {
 		return nil, &web.FieldError{Field: "add", Value: len(in.Add), Why: "planning changes nothing; add the nodes first"}
 	}
-	if err := m.exists(ctx, in); err != nil {
+	if err := m.checkBucketsExist(ctx, in); err != nil {
 		return nil, err
 	}
 	request, err := requestOf(in)
@@ -48,7 +48,7 @@ func (m *Manager) plan(ctx context.Context, _ *http.Request, in client.Rebalance
 }
 
 func (m *Manager) rebalance(ctx context.Context, _ *http.Request, in client.RebalanceRequest) (client.Started, error) {
-	if err := m.exists(ctx, in); err != nil {
+	if err := m.checkBucketsExist(ctx, in); err != nil {
 		return client.Started{}, err
 	}
 	return m.begin(ctx, func(ctx context.Context) (*rebalance.Run, error) { return Begin(ctx, m.cluster, in) })
@@ -84,8 +84,8 @@ func Begin(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceR
 	return run, blameRemove(in, err)
 }
 
-// find returns the rebalance that the path names.
-func (m *Manager) find(r *http.Request) (*rebalance.Run, error) {
+// findRun returns the rebalance that the path names.
+func (m *Manager) findRun(r *http.Request) (*rebalance.Run, error) {
 	id := r.PathValue("id")
 	if id == client.Current {
 		if run := m.cluster.CurrentRun(); run != nil {
@@ -105,10 +105,10 @@ func (m *Manager) follower(run *rebalance.Run) *follower {
 	defer m.mu.Unlock()
 	f := m.followers[run.ID()]
 	if f == nil {
-		f = follow(run)
+		f = newFollower(run)
 		m.followers[run.ID()] = f
-		m.work.Go(func() {
-			f.watch(m.life, m.lost)
+		m.background.Go(func() {
+			f.watch(m.life, m.storeLost)
 			m.mu.Lock()
 			delete(m.followers, run.ID()) // a later request gets a new one, which ends at once
 			m.mu.Unlock()
@@ -118,7 +118,7 @@ func (m *Manager) follower(run *rebalance.Run) *follower {
 }
 
 func (m *Manager) progress(w http.ResponseWriter, r *http.Request) {
-	run, err := m.find(r)
+	run, err := m.findRun(r)
 	if err != nil {
 		refuse(w, err)
 		return
@@ -132,7 +132,7 @@ func (m *Manager) progress(w http.ResponseWriter, r *http.Request) {
 }
 
 func (m *Manager) stop(ctx context.Context, r *http.Request) (*rebalance.Report, error) {
-	run, err := m.find(r)
+	run, err := m.findRun(r)
 	if err != nil {
 		return nil, err
 	}
@@ -142,10 +142,10 @@ func (m *Manager) stop(ctx context.Context, r *http.Request) (*rebalance.Report,
 	return run.Wait(ctx)
 }
 
-// steer pauses or resumes a rebalance.
-func (m *Manager) steer(how func(*rebalance.Run, context.Context) error) work {
-	return giving(func(ctx context.Context, r *http.Request) (client.Started, error) {
-		run, err := m.find(r)
+// runCommand pauses or resumes a rebalance.
+func (m *Manager) runCommand(how func(*rebalance.Run, context.Context) error) jsonHandler {
+	return withoutBody(func(ctx context.Context, r *http.Request) (client.Started, error) {
+		run, err := m.findRun(r)
 		if err != nil {
 			return client.Started{}, err
 		}
@@ -155,7 +155,7 @@ func (m *Manager) steer(how func(*rebalance.Run, context.Context) error) work {
 
 // abortMove aborts one move; the others continue.
 func (m *Manager) abortMove(ctx context.Context, r *http.Request, move client.Move) (client.Move, error) {
-	run, err := m.find(r)
+	run, err := m.findRun(r)
 	if err != nil {
 		return client.Move{}, err
 	}

@@ -33,7 +33,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// within limits waits.
+// within bounds every wait.
 const within = time.Minute
 
 // token is for callers over TCP.
@@ -130,7 +130,7 @@ func code(t *testing.T, answer string) string {
 	return body.Error.Code
 }
 
-func TestOnlyWhoKnowsTheTokenComesInOverTCP(t *testing.T) {
+func TestRequestsOverTCPNeedTheToken(t *testing.T) {
 	s := newSite(t, "")
 	for name, header := range map[string]string{
 		"none": "", "another": "Bearer 0123456789abcdeX", "a part": "Bearer 0123", "more": "Bearer " + token + "0",
@@ -151,7 +151,7 @@ func TestOnlyWhoKnowsTheTokenComesInOverTCP(t *testing.T) {
 
 // A web page could make a browser on this machine send requests, through a domain name of its own or from another
 // origin.
-func TestPagesOfOtherSitesDoNotComeIn(t *testing.T) {
+func TestCrossSiteRequestsAreRefused(t *testing.T) {
 	s := newSite(t, "")
 	status, answer := s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = "example.com:80" })
 	assert.Equal(t, http.StatusForbidden, status)
@@ -170,7 +170,7 @@ func TestPagesOfOtherSitesDoNotComeIn(t *testing.T) {
 	}
 }
 
-func TestOnlyTheManagersOwnPageComesIn(t *testing.T) {
+func TestOnlyTheManagersOwnOriginIsAccepted(t *testing.T) {
 	s := newSite(t, "")
 	for origin, want := range map[string]int{
 		"http://" + s.manager.Addr(): http.StatusOK, "http://127.0.0.1:1": http.StatusForbidden, "null": http.StatusForbidden,
@@ -209,7 +209,7 @@ func TestOnlyTheManagersOwnPageComesIn(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongWithARequestIsSaidWithItsCode(t *testing.T) {
+func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 	testlong.Only(t)
 	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
 	s.ready()
@@ -351,7 +351,7 @@ func TestAStreamEndsWithTheReport(t *testing.T) {
 }
 
 // A rebalance belongs to the manager, not to the client that started it.
-func TestWhoStopsListeningStopsNothing(t *testing.T) {
+func TestARebalanceOutlivesItsClient(t *testing.T) {
 	s := newSite(t, slow)
 	s.ready()
 	id := s.hanging()
@@ -366,7 +366,7 @@ func TestWhoStopsListeningStopsNothing(t *testing.T) {
 	assert.Equal(t, id, status.Run)
 }
 
-func TestTheEndOfTheManagerStopsARebalanceAndTellsThoseWhoFollowIt(t *testing.T) {
+func TestCloseStopsARebalanceAndSendsItsReportToFollowers(t *testing.T) {
 	s := newSite(t, slow)
 	s.ready()
 	id := s.hanging()
@@ -410,7 +410,7 @@ func TestASecondManagerIsRefused(t *testing.T) {
 	assert.Equal(t, s.manager.Socket(), taken.Path)
 	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "the first one is where it was")
 
-	// It has found that out before it opened the cluster, which is given an identity at once.
+	// The second manager failed before it opened the cluster, which would have given its store an identity.
 	kept, err := store.OpenFile(filepath.Join(s.dir, "t.db"))
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, kept.Close()) }()
@@ -436,7 +436,7 @@ func TestAManagerWhoseClusterHasDiedSaysSo(t *testing.T) {
 	assert.Equal(t, client.CodeNotReady, problem.Code)
 }
 
-func TestTheSocketIsItsOwnersOnly(t *testing.T) {
+func TestOnlyTheOwnerCanOpenTheSocket(t *testing.T) {
 	s := newSite(t, "")
 	info, err := os.Lstat(s.manager.Socket())
 	require.NoError(t, err)
@@ -479,11 +479,11 @@ func TestADeletedSocketComesBack(t *testing.T) {
 }
 
 // By the time the manager closes, the path may belong to somebody else.
-func TestASocketOfAnotherIsLeftAlone(t *testing.T) {
+func TestAnotherProgramsSocketIsNotRemoved(t *testing.T) {
 	s := newSite(t, "")
 	path, other := s.manager.Socket(), filepath.Join(s.dir, "other")
 	require.NoError(t, os.WriteFile(other, nil, 0o600))
-	require.NoError(t, os.Rename(other, path)) // in one step, because a path that is free is taken back
+	require.NoError(t, os.Rename(other, path)) // in one step, because the manager recreates a deleted path
 	s.close()
 	assert.FileExists(t, path)
 	_, err := serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), nil)
@@ -522,7 +522,7 @@ func TestEveryPathIsDocumented(t *testing.T) {
 	assert.ElementsMatch(t, serve.Routes(), documented)
 }
 
-func TestNoMoreThanSomeRequestsAreServedAtATime(t *testing.T) {
+func TestConcurrentRequestsAreLimited(t *testing.T) {
 	s := newSite(t, slow)
 	s.ready()
 	id := s.hanging()
@@ -578,7 +578,7 @@ func TestTheEventLogCanBeFollowed(t *testing.T) {
 }
 
 // Clients that follow the event log are disconnected when the manager closes.
-func TestTheEndOfTheManagerEndsTheEventLog(t *testing.T) {
+func TestCloseDisconnectsFollowersOfTheEventLog(t *testing.T) {
 	s := newSite(t, "")
 	first, ended := make(chan struct{}), make(chan error, 1)
 	go func() {

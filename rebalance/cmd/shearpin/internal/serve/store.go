@@ -3,13 +3,18 @@ package serve
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
+	"log/slog"
 	"net/http"
-	"slices"
 
 	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
 // backup sends the whole store. It is assembled first, so that the client gets all of it or an error.
@@ -25,28 +30,67 @@ func (m *Manager) backup(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(text.Bytes()) // fails only if the client has disconnected
 }
 
-func (m *Manager) recordBackup(ctx context.Context, r *http.Request, attempt cluster.BackupAttempt) (struct{}, error) {
-	return struct{}{}, m.cluster.RecordBackup(ctx, r.PathValue("name"), attempt)
-}
-
 func (m *Manager) setRestoring(ctx context.Context, _ *http.Request, mark cluster.Restoring) (struct{}, error) {
 	return struct{}{}, m.cluster.SetRestoring(ctx, mark)
 }
 
-func (m *Manager) adopt(ctx context.Context, r *http.Request, in client.Adopt) (rebalance.BucketStatus, error) {
-	return Adopt(ctx, m.cluster, r.PathValue("name"), in.Without)
+// Open opens the configured cluster and its store; closeAll closes both. If another manager has the store open, the
+// error wraps store.ErrInUse.
+func Open(ctx context.Context, c *config.Config, log *slog.Logger, tune ...func(*rebalance.Config)) (
+	cluster *rebalance.Cluster, closeAll func(ctx context.Context) error, err error,
+) {
+	options, err := openStore(ctx, c, log)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, change := range tune {
+		change(&options)
+	}
+	if cluster, err = rebalance.Open(ctx, options); err != nil {
+		return nil, nil, errors.Join(err, options.Store.Close())
+	}
+	return cluster, func(ctx context.Context) error { return errors.Join(cluster.Close(ctx), options.Store.Close()) }, nil
 }
 
-// Adopt adopts the newest map that any node has of a bucket, without asking the nodes in without, and returns the
-// bucket's new status.
-func Adopt(ctx context.Context, cluster *rebalance.Cluster, bucket string, without []string) (rebalance.BucketStatus, error) {
-	if err := cluster.Adopt(ctx, bucket, rebalance.AdoptWithout(without...)); err != nil {
-		return rebalance.BucketStatus{}, err
+// openStore returns the options for the configured cluster, with their Store open.
+func openStore(ctx context.Context, c *config.Config, log *slog.Logger) (options rebalance.Config, err error) {
+	if options, err = c.Cluster(log); err != nil {
+		return options, err
 	}
-	status, err := cluster.Status(ctx)
-	i := slices.IndexFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Name == bucket })
-	if err != nil || i < 0 {
-		return rebalance.BucketStatus{}, err
+	if options.Store, err = OpenStore(ctx, c, log); err != nil {
+		return options, fmt.Errorf("store: %w", err)
 	}
-	return status.Buckets[i], nil
+	if _, err := checkStore(ctx, c, &options); err != nil {
+		return options, errors.Join(err, options.Store.Close())
+	}
+	return options, nil
+}
+
+// checkStore refuses a store that belongs to another cluster. The configuration only seeds a store in etcd: once that is done, checkStore
+// removes the nodes from options.
+func checkStore(ctx context.Context, c *config.Config, options *rebalance.Config) (seeded bool, err error) {
+	if err := nodes.CheckOwner(ctx, options.Store, options.Name, options.Nodes); err != nil || c.Etcd == nil {
+		return false, err
+	}
+	untouched, err := store.Untouched(ctx, options.Store)
+	if !untouched {
+		options.Nodes = nil
+	}
+	return !untouched, err
+}
+
+// OpenStore opens the configured store. If a manager has it open, the error wraps store.ErrInUse.
+func OpenStore(ctx context.Context, c *config.Config, log *slog.Logger) (store.Store, error) {
+	if c.Etcd == nil {
+		return store.OpenFile(c.Resolve(c.Store))
+	}
+	options, err := c.EtcdOptions(log)
+	if err != nil {
+		return nil, err
+	}
+	etcdStore, err := etcd.OpenNow(ctx, options)
+	if err != nil { // a nil *etcd.Store would not be a nil Store
+		return nil, err
+	}
+	return etcdStore, nil
 }

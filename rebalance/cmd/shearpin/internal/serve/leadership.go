@@ -13,6 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
@@ -21,14 +22,14 @@ import (
 // leader never becomes a standby again: it exits, so that none of its state is left over.
 
 const (
-	// closeSoon is how long a manager may take to exit after it has lost its store or stopped working. Another manager should be leading by then.
-	closeSoon = time.Second
-	// openAgain is how long a leader that cannot open the cluster keeps the others from trying.
-	openAgain = 10 * time.Second
+	// stepDownTimeout is how long a manager may take to exit after it has lost its store or stopped working. Another manager should be leading by then.
+	stepDownTimeout = time.Second
+	// openFailureDelay is how long a leader that cannot open the cluster keeps its lease, so that the managers don't fail in quick succession.
+	openFailureDelay = 10 * time.Second
 )
 
-// startWaiting answers on the control API at once, and opens the cluster as soon as this manager leads.
-func (m *Manager) startWaiting(ctx context.Context, log *slog.Logger) error {
+// startStandby answers on the control API at once, and opens the cluster as soon as this manager leads.
+func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	options, err := m.config.EtcdOptions(log)
 	if err != nil {
 		return err
@@ -41,15 +42,13 @@ func (m *Manager) startWaiting(ctx context.Context, log *slog.Logger) error {
 		}
 		m.obstacle.Store(now)
 	}
-	doors, err := m.listen(ctx)
+	guards, err := m.listen(ctx)
 	if err != nil {
-		closeDoors(doors)
+		closeListeners(guards)
 		return err
 	}
-	for _, d := range doors {
-		m.serve(d)
-	}
-	m.leading.Go(func() { //nolint:contextcheck // it goes on afterwards
+	m.serve(guards)
+	m.leading.Go(func() { //nolint:contextcheck // the work outlasts this call
 		if err := m.lead(options, log); err != nil && m.life.Err() == nil {
 			m.fail(err)
 		}
@@ -69,99 +68,96 @@ type obstacle struct {
 
 // lead waits for the store, and then opens the cluster. It returns an error if that fails.
 func (m *Manager) lead(o etcd.Options, log *slog.Logger) error {
-	kept, err := etcd.Open(m.life, o)
+	etcdStore, err := etcd.Open(m.life, o)
 	if err != nil {
 		return fmt.Errorf("store: %w", err)
 	}
 	m.obstacle.Store(nil)
 	ctx, cancel := context.WithCancel(m.life)
 	defer cancel()
-	m.work.Go(func() {
+	m.background.Go(func() {
 		select {
-		case <-kept.Lost():
-			m.giveUp(kept.Err())
+		case <-etcdStore.Lost():
+			m.stepDown(etcdStore.Err())
 			cancel()
 		case <-m.life.Done():
 		}
 	})
-	m.lost = func() bool { return kept.Err() != nil || time.Now().After(kept.Until()) }
-	if err := m.openLeased(ctx, kept, client.Manager{Name: o.Name, URL: o.URL}, log); err != nil {
+	if err := m.openLeased(ctx, etcdStore, client.Manager{Name: o.Name, URL: o.URL}, log); err != nil {
 		if errors.Is(err, nodes.ErrForeignStore) { // release the store at once, for the managers that it belongs to
-			return errors.Join(err, kept.Close())
+			return errors.Join(err, etcdStore.Close())
 		}
 		m.log.Error("cluster_not_opened", "err", err)
 		m.obstacle.Store(&obstacle{text: "it could not open the cluster", since: time.Now(), err: err})
-		select {
-		case <-time.After(openAgain):
-		case <-ctx.Done():
-		}
-		return errors.Join(err, kept.Close())
+		timing.Sleep(ctx, openFailureDelay)
+		return errors.Join(err, etcdStore.Close())
 	}
 	return nil
 }
 
 // openLeased opens the cluster with the latest configuration.
-func (m *Manager) openLeased(ctx context.Context, kept *etcd.Store, self client.Manager, log *slog.Logger) error {
+func (m *Manager) openLeased(ctx context.Context, etcdStore *etcd.Store, self client.Manager, log *slog.Logger) error {
 	m.configuration.reloading.Lock()
 	defer m.configuration.reloading.Unlock()
-	file, _ := m.configuration.look()
+	file := m.configuration.current()
 	options, err := file.Cluster(log)
 	if err != nil {
 		return err
 	}
-	if err := nodes.CheckOwner(ctx, kept, options.Name, options.Nodes); err != nil {
-		return err
-	}
-	untouched, err := store.Untouched(ctx, kept)
-	if err != nil {
+	options.Store, options.Metrics = etcdStore, m.registry
+	if m.seeded, err = checkStore(ctx, file, &options); err != nil {
 		return err
 	}
 	buckets := file.BucketConfigs()
-	if !untouched {
-		m.grown, options.Nodes, buckets = true, nil, nil
-	} else if err := store.SetFilling(ctx, kept, len(buckets) > 0); err != nil {
+	if m.seeded {
+		buckets = nil
+	} else if err := store.SetFilling(ctx, etcdStore, len(buckets) > 0); err != nil {
 		return err
 	}
-	options.Store, options.Metrics = kept, m.registry
 	cluster, err := rebalance.Open(ctx, options)
 	if err != nil {
 		return err
 	}
-	m.cluster, m.closeCluster = cluster, closer(cluster, kept)
-	m.filled = func(ctx context.Context) error { return store.SetFilling(ctx, kept, false) }
-	m.managers.Store(&surveyed{client.Managers{Leader: self, Standbys: []client.Manager{}, Etcd: []client.EtcdMember{}}, time.Now()})
+	m.cluster, m.store = cluster, etcdStore
+	m.managers.Store(&surveyResult{client.Managers{Leader: self, Standbys: []client.Manager{}, Etcd: []client.EtcdMember{}}, time.Now()})
 	m.manage(ctx, buckets)
-	m.work.Go(func() { m.watchManagers(kept) })
-	m.work.Go(func() { m.watchLostMachines(kept) })
-	m.work.Go(func() {
-		if err := (proof{m.cluster.State, m.cluster.NodeStatuses, m.fitness, m.hasRelief}).watch(m.life); err != nil {
-			m.giveUp(err)
+	m.background.Go(func() { m.watchManagers(etcdStore) })
+	m.background.Go(func() { m.watchLostMachines(etcdStore) })
+	m.background.Go(func() {
+		if err := (watchdog{m.cluster.State, m.cluster.NodeStatuses, m.fitness, m.hasFitStandby}).watch(m.life); err != nil {
+			m.stepDown(err)
 		}
 	})
 	return nil
 }
 
-// giveUp makes this manager step down.
-func (m *Manager) giveUp(why error) {
-	m.over.Store(true)
+// storeLost reports whether the lease on the store has ended. A rebalance may fail for that reason before this manager steps down.
+func (m *Manager) storeLost() bool {
+	leased, ok := m.store.(store.Leased)
+	return ok && (leased.Err() != nil || time.Now().After(leased.Until()))
+}
+
+// stepDown makes this manager exit quickly, so that another can lead.
+func (m *Manager) stepDown(why error) {
+	m.steppingDown.Store(true)
 	m.fail(why)
 }
 
 // TimeToClose returns how long Close may take: the usual time, or less if this manager is stepping down.
 func (m *Manager) TimeToClose(usual time.Duration) time.Duration {
-	if m.over.Load() {
-		return closeSoon
+	if m.steppingDown.Load() {
+		return stepDownTimeout
 	}
 	return usual
 }
 
-// ofAnyManager are the parts of a bug report that need no cluster.
-var ofAnyManager = []string{"version", "configuration", "log", "goroutines"}
+// standbyDiagnostics are the parts of a bug report that need no cluster.
+var standbyDiagnostics = []string{"version", "configuration", "log", "goroutines"}
 
 // onlyLeader refuses requests about the cluster while this manager does not lead.
 func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if closed(m.leads) || slices.Contains(ofAnyManager, r.PathValue("part")) {
+		if closed(m.leads) || slices.Contains(standbyDiagnostics, r.PathValue("part")) {
 			next(w, r)
 			return
 		}
@@ -169,7 +165,7 @@ func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// notLeader says why this manager does not lead. Details may have addresses, which are not for everybody.
+// notLeader says why this manager does not lead. Details may contain addresses, so they are only for callers with a token.
 func (m *Manager) notLeader(details bool) error {
 	text, leader := "this manager is about to lead the cluster", ""
 	if h := m.obstacle.Load(); h != nil {
@@ -180,7 +176,7 @@ func (m *Manager) notLeader(details bool) error {
 		if details && h.err != nil {
 			text += ": " + h.err.Error()
 		}
-		if file, _ := m.configuration.look(); details && slices.Contains(file.Managers, h.leader) { // only name configured URLs, because the page sends its token there
+		if details && slices.Contains(m.configuration.current().Managers, h.leader) { // only configured URLs, because the page sends its token there
 			leader = h.leader
 		}
 	}

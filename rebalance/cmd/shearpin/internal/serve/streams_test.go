@@ -20,7 +20,7 @@ import (
 // manager.
 func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := follow(nil)
+		f := newFollower(nil)
 		ctx, cancel := context.WithCancel(t.Context())
 		answer := httptest.NewRecorder()
 		request := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
@@ -31,7 +31,7 @@ func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
 		}()
 		actortest.Elapse(client.Heartbeat / 2)
 		assert.Empty(t, answer.Body.String(), "nothing has happened yet")
-		f.show(client.Update{Progress: &rebalance.Progress{MovesPlanned: 7}})
+		f.publish(client.Update{Progress: &rebalance.Progress{MovesPlanned: 7}})
 		actortest.Elapse(3 * client.Heartbeat)
 		cancel()
 		<-ended
@@ -44,11 +44,11 @@ func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
 	})
 }
 
-// The client takes this problem for a reason to ask the next leader, and a failed report for the end.
-func TestARebalanceDoesNotFailWithTheStoreOfItsManager(t *testing.T) {
-	f := follow(nil)
+// This problem makes the client ask the next leader, whereas a failed report would be final.
+func TestALostStoreEndsTheStreamWithNotLeader(t *testing.T) {
+	f := newFollower(nil)
 	f.end(&rebalance.Report{Outcome: rebalance.Failed}, nil, true)
-	last, _ := f.look()
+	last, _ := f.latest()
 	assert.Nil(t, last.Report)
 	assert.Equal(t, client.CodeNotLeader, last.Problem.Code)
 }

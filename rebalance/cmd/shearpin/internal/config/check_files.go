@@ -41,9 +41,9 @@ func (c *Config) CheckFiles() (warnings Errors, err error) {
 	if k.socketFolder() {
 		k.socketFile("control.socket", c.Resolve(c.Control.Socket))
 	}
-	k.names()
+	k.bucketNames()
 	k.sizes()
-	k.slips()
+	k.likelyMistakes()
 	k.warnings = append(k.warnings, c.AutoFailoverWarnings()...)
 	k.expiries(k.c.Expiries())
 	k.managerStart()
@@ -62,13 +62,10 @@ func (k *checker) password() {
 	case from.PasswordEnv != "":
 		field += "_env"
 	case from.Password != "":
-		k.doubtf(field, "is safer in a file of its own or in a variable: use password_file or password_env")
+		k.warnf(field, "is safer in a file of its own or in a variable: use password_file or password_env")
 	}
-	login, err := k.c.login()
-	if err != nil {
-		k.wrongf(field, "%v", err)
-	} else if strings.TrimSpace(login.Password) != login.Password {
-		k.doubtf(field, "the password begins or ends with a space, which may be a mistake")
+	if login, err := k.c.login(); k.noError(field, err) && strings.TrimSpace(login.Password) != login.Password {
+		k.warnf(field, "the password begins or ends with a space, which may be a mistake")
 	}
 	switch {
 	case from.PasswordFile != "":
@@ -78,11 +75,11 @@ func (k *checker) password() {
 	}
 }
 
-// names warns of buckets that could not be created. Embedded nodes of earlier releases may have them.
-func (k *checker) names() {
+// bucketNames warns of names with which a bucket can't be created. Such a bucket may exist, on embedded nodes of earlier releases.
+func (k *checker) bucketNames() {
 	for i, b := range k.c.Buckets {
 		if err := kv.CheckBucketName(b.Name); err != nil && b.Name != "" {
-			k.doubtf(fmt.Sprintf("buckets[%d].name", i), "%v, unless the bucket exists", err)
+			k.warnf(fmt.Sprintf("buckets[%d].name", i), "%v, unless the bucket exists", err)
 		}
 	}
 }
@@ -91,23 +88,23 @@ func (k *checker) names() {
 func (k *checker) sizes() {
 	for i, b := range k.c.Buckets {
 		if b.Quota > 0 && b.Quota < MinQuota {
-			k.doubtf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too small to create the bucket: write %[1]dMiB, for example", b.Quota)
+			k.warnf(fmt.Sprintf("buckets[%d].quota", i), "is %d bytes, too small to create the bucket: write %[1]dMiB, for example", b.Quota)
 		}
 	}
 	for i, n := range k.c.Nodes {
 		if n.Disk > 0 && n.Disk < 1<<20 {
-			k.doubtf(fmt.Sprintf("nodes[%d].disk", i), "is %d bytes, so rebalances are refused for lack of space: write %[1]dGiB, for example", n.Disk)
+			k.warnf(fmt.Sprintf("nodes[%d].disk", i), "is %d bytes, so rebalances are refused for lack of space: write %[1]dGiB, for example", n.Disk)
 		}
 	}
 	if rate := k.c.Throttle.BytesPerSecond; rate > 0 && rate < 1<<10 {
-		k.doubtf("throttle.bytes_per_second", "is %d bytes per second, so rebalances hardly move: write %[1]dMiB/s, for example", rate)
+		k.warnf("throttle.bytes_per_second", "is %d bytes per second, so rebalances hardly move: write %[1]dMiB/s, for example", rate)
 	}
 }
 
 // secret warns if everybody can read a file.
 func (k *checker) secret(field, path string) {
 	if info, err := os.Stat(k.c.Resolve(path)); err == nil && info.Mode().Perm()&0o007 != 0 {
-		k.doubtf(field, "everybody can read %s (mode %04o); chmod 600 it", path, info.Mode().Perm())
+		k.warnf(field, "everybody can read %s (mode %04o); chmod 600 it", path, info.Mode().Perm())
 	}
 }
 
@@ -125,12 +122,8 @@ func (k *checker) encryption() {
 
 // identity checks the subject of the peer certificate. It ignores unreadable files, which are reported elsewhere.
 func (k *checker) identity(id transport.Identity) {
-	peers, err := k.c.peers(nil)
-	if peers == nil || err != nil {
-		return
-	}
-	if err := id.Check(peers); err != nil {
-		k.wrongf("peer_tls.certificate", "%v", err)
+	if peers, err := k.c.peers(nil); peers != nil && err == nil {
+		k.noError("peer_tls.certificate", id.Check(peers))
 	}
 }
 
@@ -146,18 +139,13 @@ func (k *checker) readable(field, path string) bool {
 			_ = file.Close() // opened for reading only
 		}
 	}
-	if err != nil {
-		k.wrongf(field, "%v", err)
-	}
-	return err == nil
+	return k.noError(field, err)
 }
 
 func (k *checker) authority(field, path string) {
-	if path = k.c.Resolve(path); path == "" || !k.readable(field, path) {
-		return
-	}
-	if _, err := kv.NewTLSFiles(kv.TLSPaths{CA: path}, nil); err != nil {
-		k.wrongf(field, "%v", err)
+	if path = k.c.Resolve(path); path != "" && k.readable(field, path) {
+		_, err := kv.NewTLSFiles(kv.TLSPaths{CA: path}, nil)
+		k.noError(field, err)
 	}
 }
 
@@ -171,7 +159,7 @@ func (k *checker) certificate(section, certificate, key string) {
 	}
 	k.secret(section+".key", key)
 	if _, err := kv.NewTLSFiles(paths, nil); err != nil {
-		k.wrongf(section+".certificate", "does not work with key %s: %v", key, err)
+		k.errorf(section+".certificate", "does not work with key %s: %v", key, err)
 	}
 }
 
@@ -186,7 +174,7 @@ func (k *checker) tokens() {
 			field = fmt.Sprintf("control.tokens[%d].file", i-1)
 		}
 		if _, err := c.readToken(t); t.File != "" && err != nil {
-			k.wrongf(field, "%v", errors.Unwrap(err))
+			k.errorf(field, "%v", errors.Unwrap(err))
 		}
 	}
 	if len(k.errors) > missing {
@@ -195,18 +183,18 @@ func (k *checker) tokens() {
 	var twice interface{ Unwrap() []error }
 	if _, err := c.Callers(); errors.As(err, &twice) {
 		for _, one := range twice.Unwrap() {
-			k.wrongf("control.tokens", "%v", errors.Unwrap(one))
+			k.errorf("control.tokens", "%v", errors.Unwrap(one))
 		}
 	}
 }
 
 func (k *checker) store() {
 	path := k.c.Resolve(k.c.Store)
-	if !k.kept("store", k.c.Store) {
+	if !k.writable("store", k.c.Store) {
 		return
 	}
 	kept, err := store.ReadFile(path)
-	if err == nil && !k.c.mistaken {
+	if err == nil && !k.c.invalid {
 		err = nodes.CheckOwner(context.Background(), kept, k.c.Name, k.c.nodes())
 	}
 	if err == nil {
@@ -214,32 +202,31 @@ func (k *checker) store() {
 	}
 	switch {
 	case errors.Is(err, store.ErrNoCopy): // only this check needs a temporary copy of the store
-		k.doubtf("store", "was not checked: %v", err)
+		k.warnf("store", "was not checked: %v", err)
 	case errors.Is(err, fs.ErrNotExist):
-		k.doubtf("store", "%s does not exist; the manager will begin with an empty store", path)
+		k.warnf("store", "%s does not exist; the manager will begin with an empty store", path)
 		k.newNames(store.NewMemory())
 	case err != nil:
-		k.wrongf("store", "%s", strings.TrimPrefix(err.Error(), "store: "))
+		k.errorf("store", "%s", strings.TrimPrefix(err.Error(), "store: "))
 	}
 }
 
 // newNames refuses the names that the manager would refuse. It accepts any name for a node that the store already has.
 func (k *checker) newNames(kept store.Store) {
 	doc, _, err := catalog.NewMembers(rebalance.Config{Store: kept}).Read(context.Background())
-	if err != nil {
-		k.wrongf("store", "%v", err)
+	if !k.noError("store", err) {
 		return
 	}
 	for i, n := range k.c.nodes() {
 		missing, _ := doc.Diff([]rebalance.Node{n}, true)
 		if err := catalog.CheckNewName(n.Name); err != nil && len(missing) > 0 {
-			k.wrongf(fmt.Sprintf("nodes[%d].name", i), "%v", err)
+			k.errorf(fmt.Sprintf("nodes[%d].name", i), "%v", err)
 		}
 	}
 }
 
-// kept checks that a file can be written, or created. It ignores an empty name, which is reported elsewhere.
-func (k *checker) kept(field, name string) bool {
+// writable checks that a file can be written, or created. It ignores an empty name, which is reported elsewhere.
+func (k *checker) writable(field, name string) bool {
 	path := k.c.Resolve(name)
 	info, err := os.Stat(path)
 	switch {
@@ -247,11 +234,11 @@ func (k *checker) kept(field, name string) bool {
 	case errors.Is(err, fs.ErrNotExist):
 		return k.folder(field, path)
 	case err != nil:
-		k.wrongf(field, "%v", err)
+		k.errorf(field, "%v", err)
 	case !info.Mode().IsRegular():
-		k.wrongf(field, "%s is not a regular file", path)
+		k.errorf(field, "%s is not a regular file", path)
 	case checkWritable(path) != nil:
-		k.wrongf(field, "%s cannot be written by this user", path)
+		k.errorf(field, "%s cannot be written by this user", path)
 	default:
 		return true
 	}
@@ -264,11 +251,11 @@ func (k *checker) folder(field, path string) bool {
 	info, err := os.Stat(folder)
 	switch {
 	case err != nil:
-		k.wrongf(field, "%v", err)
+		k.errorf(field, "%v", err)
 	case !info.IsDir():
-		k.wrongf(field, "%s is not a folder", folder)
+		k.errorf(field, "%s is not a folder", folder)
 	case checkWritable(folder) != nil:
-		k.wrongf(field, "this user cannot create files in %s", folder)
+		k.errorf(field, "this user cannot create files in %s", folder)
 	default:
 		return true
 	}
@@ -276,14 +263,14 @@ func (k *checker) folder(field, path string) bool {
 }
 
 // maxSocketFolder is the longest path of a folder in which the manager can create a socket, in bytes: Linux allows 107 for a
-// socket, and this one has a temporary name of up to 15 at first.
+// socket's path, and the control socket is first created under a temporary name of up to 15.
 const maxSocketFolder = 92
 
 // socketFolder reports whether the path of the control socket's folder is short enough.
 func (k *checker) socketFolder() bool {
 	folder := filepath.Dir(k.c.Resolve(k.c.Control.Socket))
 	if len(folder) > maxSocketFolder {
-		k.wrongf("control.socket", "the path of its folder has %d characters; systems allow at most %d", len(folder), maxSocketFolder)
+		k.errorf("control.socket", "the path of its folder has %d characters; systems allow at most %d", len(folder), maxSocketFolder)
 	}
 	return len(folder) <= maxSocketFolder
 }
@@ -294,7 +281,7 @@ func (k *checker) socketFile(field, path string) {
 		return
 	}
 	if info, err := os.Lstat(path); err == nil && info.Mode().Type() != fs.ModeSocket {
-		k.wrongf(field, "%s exists and is not a socket", path)
+		k.errorf(field, "%s exists and is not a socket", path)
 		return
 	}
 	k.folder(field, path)

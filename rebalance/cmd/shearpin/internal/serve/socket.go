@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // SocketInUseError means that another process answers on the socket.
@@ -32,7 +33,7 @@ type socket struct {
 	closed bool
 }
 
-// socketFile is a listener with the file that leads to it.
+// socketFile is a listener, and the identity of its file.
 type socketFile struct {
 	net.Listener
 	made os.FileInfo
@@ -40,7 +41,7 @@ type socketFile struct {
 
 // listenSocket creates a socket. A socket file left by a dead manager is replaced.
 func listenSocket(ctx context.Context, path string) (*socket, error) {
-	if err := free(ctx, path); err != nil {
+	if err := checkReplaceable(ctx, path); err != nil {
 		return nil, err
 	}
 	open, err := newSocketFile(ctx, path, os.Rename)
@@ -152,8 +153,8 @@ func (s *socket) Close() error {
 	return open.Listener.Close()
 }
 
-// socketCheck is the interval between checks of the path of the control socket.
-const socketCheck = 500 * time.Millisecond
+// socketCheckInterval is the interval between checks of the path of the control socket.
+const socketCheckInterval = 500 * time.Millisecond
 
 // ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path is recreated if somebody deletes it.
 func ListenOwner(ctx context.Context, path string, log *slog.Logger) (net.Listener, error) {
@@ -167,28 +168,21 @@ func ListenOwner(ctx context.Context, path string, log *slog.Logger) (net.Listen
 
 // keep restores the socket whenever somebody deletes its path, until life ends.
 func (s *socket) keep(life context.Context, log *slog.Logger) {
-	ticker := time.NewTicker(socketCheck)
-	defer ticker.Stop()
-	said := ""
-	for {
-		select {
-		case <-ticker.C:
-		case <-life.Done():
-			return
-		}
+	logged := ""
+	for timing.Sleep(life, socketCheckInterval) {
 		restored, err := s.restore(life)
 		if restored {
-			said = ""
+			logged = ""
 			log.Warn("control_socket_restored", "socket", s.path)
-		} else if err != nil && err.Error() != said && life.Err() == nil {
-			said = err.Error()
+		} else if err != nil && err.Error() != logged && life.Err() == nil {
+			logged = err.Error()
 			log.Warn("control_socket_lost", "socket", s.path, "err", err)
 		}
 	}
 }
 
-// free checks that the path may be replaced.
-func free(ctx context.Context, path string) error {
+// checkReplaceable checks that the path may be replaced.
+func checkReplaceable(ctx context.Context, path string) error {
 	info, err := os.Lstat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -12,13 +12,15 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// Slip is a setting of a node that is almost certainly a mistake. init refuses it in new input. Elsewhere it only causes a warning, because
+// LikelyMistake is a setting of a node that is almost certainly a mistake. init refuses it in new input. Elsewhere it only causes a warning, because
 // existing clusters may have it.
-type Slip struct{ Key, Why string }
+type LikelyMistake struct{ Key, Why string }
 
-// Slips returns the slips of a node that is listed after others.
-func Slips(n rebalance.Node, others []rebalance.Node) (slips []Slip) {
-	addf := func(key, format string, args ...any) { slips = append(slips, Slip{key, fmt.Sprintf(format, args...)}) }
+// LikelyMistakes returns the likely mistakes in a node's settings. others are the nodes that are listed before it.
+func LikelyMistakes(n rebalance.Node, others []rebalance.Node) (mistakes []LikelyMistake) {
+	addf := func(key, format string, args ...any) {
+		mistakes = append(mistakes, LikelyMistake{key, fmt.Sprintf(format, args...)})
+	}
 	if err := catalog.CheckNewName(n.Name); err != nil {
 		addf("name", "%v", err)
 	}
@@ -40,7 +42,7 @@ func Slips(n rebalance.Node, others []rebalance.Node) (slips []Slip) {
 	if n.Agent == system || n.Agent == n.Addr {
 		addf("agent", "the agent and the engine cannot both listen on %s", n.Agent)
 	}
-	return slips
+	return mistakes
 }
 
 // resemblesAddress reports whether a group's name is an IP address, or a name in the same domain as host. It may have a port.
@@ -52,24 +54,24 @@ func resemblesAddress(group, host string) bool {
 	return net.ParseIP(group) != nil || domain != "" && strings.HasSuffix(group, "."+domain)
 }
 
-// slips warns of the slips of all nodes, and of system ports that the manager itself uses.
-func (k *checker) slips() {
+// likelyMistakes warns of the likely mistakes of all nodes, and of system ports that the manager itself uses.
+func (k *checker) likelyMistakes() {
 	all := k.c.nodes()
 	own, _, _ := net.SplitHostPort(k.c.Management.Advertise)
 	for i, n := range all {
 		if AddrProblem(n.Addr) != "" {
 			return // it is reported as an error, and would distort the comparisons
 		}
-		for _, slip := range Slips(n, all[:i]) {
-			warning := Errors{k.c.mistake(fmt.Sprintf("nodes[%d].%s", i, slip.Key), slip.Why)}
+		for _, mistake := range LikelyMistakes(n, all[:i]) {
+			warning := Errors{k.c.mistake(fmt.Sprintf("nodes[%d].%s", i, mistake.Key), mistake.Why)}
 			k.warnings = append(k.warnings, warning.without(k.errors)...)
 		}
 		for _, listen := range []string{k.c.Control.Listen, k.c.Management.Listen} {
-			if host, port, err := net.SplitHostPort(listen); err == nil && everywhere(host) {
+			if host, port, err := net.SplitHostPort(listen); err == nil && allInterfaces(host) {
 				listen = net.JoinHostPort(own, port)
 			}
 			if n.SystemPort != 0 && n.SystemAddr() == listen {
-				k.doubtf(fmt.Sprintf("nodes[%d].system_port", i), "the manager and the engine cannot both listen on %s", listen)
+				k.warnf(fmt.Sprintf("nodes[%d].system_port", i), "the manager and the engine cannot both listen on %s", listen)
 			}
 		}
 	}

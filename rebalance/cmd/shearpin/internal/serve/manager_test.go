@@ -13,7 +13,7 @@ import (
 )
 
 // Close waits for a rebalance that is being started, so that it is stopped too, but not beyond its own deadline.
-func TestTheEndWaitsForAStartWithinLimits(t *testing.T) {
+func TestCloseWaitsForAStartingRebalanceOnlyUntilItsDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &Manager{closing: make(chan struct{})}
 		started := make(chan error, 1)
@@ -28,7 +28,7 @@ func TestTheEndWaitsForAStartWithinLimits(t *testing.T) {
 		began := time.Now()
 		short, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		m.shut(short)
+		m.beginClose(short)
 		assert.Equal(t, time.Second, time.Since(began), "no longer than it is given")
 		_, err := m.begin(t.Context(), nil)
 		require.ErrorIs(t, err, errClosing)
@@ -38,7 +38,7 @@ func TestTheEndWaitsForAStartWithinLimits(t *testing.T) {
 	})
 }
 
-func TestTheEndWaitsForAStart(t *testing.T) {
+func TestCloseWaitsForAStartingRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := &Manager{closing: make(chan struct{})}
 		release, done := make(chan struct{}), false
@@ -51,7 +51,7 @@ func TestTheEndWaitsForAStart(t *testing.T) {
 		}()
 		synctest.Wait()
 		time.AfterFunc(time.Second, func() { close(release) })
-		m.shut(t.Context())
+		m.beginClose(t.Context())
 		assert.True(t, done)
 	})
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // A leader that hangs, or that reaches no agent any more, would keep its lease for ever.
-func TestALeaderHasToWork(t *testing.T) {
+func TestALeaderThatHangsOrReachesNoAgentStepsDown(t *testing.T) {
 	connected := func(at, until time.Duration) func(time.Duration) bool {
 		return func(now time.Duration) bool { return at <= now && now < until }
 	}
@@ -27,9 +27,9 @@ func TestALeaderHasToWork(t *testing.T) {
 	}{
 		"all is well":                 {time.Hour, connected(0, time.Hour), nil, 2 * time.Minute, true, nil},
 		"it has never reached any":    {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, nil},
-		"unfit, and alone":            {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, assert.AnError},
-		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idle, true, assert.AnError},
-		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, benefitOfDoubt, true, nil},
+		"unfit, without a standby":    {time.Hour, connected(0, 0), nil, 2 * time.Minute, false, assert.AnError},
+		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idleTimeout, true, assert.AnError},
+		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, firstContactTimeout, true, nil},
 		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute, true, nil},
 		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second, false, nil},
 		"the orchestrator hangs":      {20 * time.Second, connected(0, time.Hour), errStuck, 30 * time.Second, false, nil},
@@ -40,9 +40,9 @@ func TestALeaderHasToWork(t *testing.T) {
 				began := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
-				err := proof{
-					relief:  func() bool { return c.standby },
-					fitness: func() error { return c.unfit },
+				err := watchdog{
+					fitStandby: func() bool { return c.standby },
+					fitness:    func() error { return c.unfit },
 					state: func(ctx context.Context) (rebalance.State, error) {
 						if time.Since(began) >= c.hangs {
 							<-ctx.Done()

@@ -18,21 +18,22 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
 // surveyInterval is the interval between checks of the standbys and etcd, and of this manager's own files.
 const surveyInterval = 2 * time.Second
 
-// surveyed is the result of a survey, and when that began.
-type surveyed struct {
+// surveyResult is the result of a check of the standbys and etcd, and when that check began.
+type surveyResult struct {
 	client.Managers
 
 	began time.Time
 }
 
-// aged returns the result with its current age, or nil if there is none.
-func (s *surveyed) aged() *client.Managers {
+// withAge returns the result with its current age, or nil if there is none.
+func (s *surveyResult) withAge() *client.Managers {
 	if s == nil {
 		return nil
 	}
@@ -42,24 +43,24 @@ func (s *surveyed) aged() *client.Managers {
 }
 
 // watchManagers keeps m.managers up to date while this manager leads, and logs new problems.
-func (m *Manager) watchManagers(kept *etcd.Store) {
+func (m *Manager) watchManagers(etcdStore *etcd.Store) {
 	ticker := time.NewTicker(surveyInterval)
 	defer ticker.Stop()
-	var said []string
+	var logged []string
 	for {
 		began := time.Now()
-		now := m.survey(m.life, kept)
+		now := m.survey(m.life, etcdStore)
 		if m.life.Err() != nil {
 			return
 		}
-		m.managers.Store(&surveyed{*now, began})
+		m.managers.Store(&surveyResult{*now, began})
 		problems := trouble.Texts(trouble.Managers(now))
 		for _, problem := range problems {
-			if !slices.Contains(said, problem) {
+			if !slices.Contains(logged, problem) {
 				m.log.Warn("managers_have_problem", "problem", problem)
 			}
 		}
-		said = problems
+		logged = problems
 		select {
 		case <-ticker.C:
 		case <-m.life.Done():
@@ -68,14 +69,14 @@ func (m *Manager) watchManagers(kept *etcd.Store) {
 	}
 }
 
-func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers {
+func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Managers {
 	before := m.managers.Load()
-	file, _ := m.configuration.look()
+	file := m.configuration.current()
 	now := &client.Managers{Leader: client.Manager{Name: before.Leader.Name, URL: before.Leader.URL}, Standbys: before.Standbys}
 	if unfit := m.fitness(); unfit != nil {
 		now.Leader.Unfit = unfit.Error()
 	}
-	if standbys, err := kept.Standbys(ctx); err == nil { // otherwise the members say why
+	if standbys, err := etcdStore.Standbys(ctx); err == nil { // otherwise the members say why
 		now.Standbys = []client.Manager{}
 		for _, s := range standbys {
 			if !slices.Contains(file.Managers, s.URL) { // only name configured URLs, because the page sends its token there
@@ -86,8 +87,8 @@ func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers
 		slices.SortFunc(now.Standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
 	}
 	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
-	now.EtcdPeers, _ = kept.Peers(ctx) // if this fails, the members say why
-	for _, member := range kept.Members(ctx) {
+	now.EtcdPeers, _ = etcdStore.Peers(ctx) // if this fails, the members say why
+	for _, member := range etcdStore.Members(ctx) {
 		is := client.EtcdMember{Endpoint: member.Endpoint, Version: member.Version, Full: member.Full, Outdated: member.Outdated()}
 		if member.Err != nil {
 			is.Problem = member.Err.Error()
@@ -105,17 +106,15 @@ func (m *Manager) survey(ctx context.Context, kept *etcd.Store) *client.Managers
 }
 
 // watchLostMachines keeps m.lostButAnswering up to date. It is not part of the survey, which must not wait for machines that are off.
-func (m *Manager) watchLostMachines(kept *etcd.Store) {
-	lost, err := recovery.ReadLost(m.life, kept)
+func (m *Manager) watchLostMachines(etcdStore *etcd.Store) {
+	lost, err := recovery.ReadLost(m.life, etcdStore)
 	if err != nil {
 		m.log.Warn("managers_have_problem", "problem", "lost machines are not watched: "+err.Error())
 	}
 	defer m.lostButAnswering.Store(nil)
 	for lost != nil && time.Now().Before(lost.WatchUntil) {
 		m.lostButAnswering.Store(new(recovery.Answering(m.life, resolve.System, lost.Nodes, m.cluster.Nodes())))
-		select {
-		case <-time.After(surveyInterval):
-		case <-m.life.Done():
+		if !timing.Sleep(m.life, surveyInterval) {
 			return
 		}
 	}
@@ -128,8 +127,8 @@ func allRefuse(nodes []rebalance.NodeStatus) bool {
 	})
 }
 
-// hasRelief reports whether a standby could lead instead.
-func (m *Manager) hasRelief() bool {
+// hasFitStandby reports whether a standby could lead instead of this manager.
+func (m *Manager) hasFitStandby() bool {
 	return slices.ContainsFunc(m.managers.Load().Standbys, func(s client.Manager) bool { return s.Unfit == "" })
 }
 
@@ -163,14 +162,14 @@ type ownFiles struct {
 	unfit    error
 }
 
-func (m *Manager) lookAtFiles() ([]config.Expiry, error) {
+func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	f := &m.files
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if time.Since(f.read) < surveyInterval {
 		return f.expiries, f.unfit
 	}
-	file, _ := m.configuration.look()
+	file := m.configuration.current()
 	f.read, f.expiries = time.Now(), file.Expiries()
 	_, f.unfit = file.Cluster(slog.New(slog.DiscardHandler))
 	for _, e := range f.expiries {
@@ -184,12 +183,12 @@ func (m *Manager) lookAtFiles() ([]config.Expiry, error) {
 
 // fitness returns why this manager could not do a leader's work.
 func (m *Manager) fitness() error {
-	_, unfit := m.lookAtFiles()
+	_, unfit := m.checkOwnFiles()
 	return unfit
 }
 
 func (m *Manager) expiries() []config.Expiry {
-	expiries, _ := m.lookAtFiles()
+	expiries, _ := m.checkOwnFiles()
 	return expiries
 }
 

@@ -165,7 +165,7 @@ func TestTheNextLeaderCreatesTheBucketsThatAreLeft(t *testing.T) {
 	}
 }
 
-func TestAManagerEndsWithItsStore(t *testing.T) {
+func TestAManagerFailsWhenItLosesItsStore(t *testing.T) {
 	testlong.Only(t)
 	s := newSeveral(t)
 	manager, _ := s.start("m1", "orders")
@@ -178,7 +178,7 @@ func TestAManagerEndsWithItsStore(t *testing.T) {
 	s.close(manager)
 }
 
-func TestAManagerThatWaitsCanEnd(t *testing.T) {
+func TestAStandbyCanBeClosed(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
 	s := newSeveral(t)

@@ -1,0 +1,110 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/token"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+)
+
+// Advice for when the configuration file is missing.
+var (
+	adviceManager = "name your configuration with --config FILE, or write one to start from: " + advice.NoConfiguration().Command
+	adviceClient  = "say where the manager is, with --config FILE or --control SOCKET"
+	adviceAgent   = "name the agent's configuration with --config FILE; docs/examples/agent.yaml is one"
+)
+
+// maxFile bounds the size of the file, in bytes.
+const maxFile = 1 << 20
+
+// Load reads and checks a configuration. Mistakes are returned as [Errors]. The files of passwords and certificates are
+// not read yet.
+func Load(path string) (*Config, error) { return ifValid(read(path, adviceManager, parse)) }
+
+// LoadControl is [Load] for commands, which only need to know where the manager is. Mistakes elsewhere in the file don't keep
+// them from working.
+func LoadControl(path string) (*Config, error) {
+	c, wrong, err := read(path, adviceClient, parse)
+	if c != nil {
+		wrong = slices.DeleteFunc(wrong, func(e *Error) bool {
+			return !strings.HasPrefix(e.Field+".", "control.") && !strings.HasPrefix(e.Field, "managers")
+		})
+	}
+	return ifValid(c, wrong, err)
+}
+
+// Check is [Load] and [Config.CheckFiles] in one, so that all mistakes are reported together.
+func Check(path string) (c *Config, warnings Errors, err error) {
+	return withFiles(read(path, adviceManager, parse))
+}
+
+// Parse is [Load] for text that is in memory; path is for messages and relative paths. It also makes those checks of [Check] that need no files.
+func Parse(path string, data []byte) (*Config, error) {
+	c, wrong := parse(path, data)
+	if len(wrong) == 0 {
+		k := &checker{c: c}
+		k.socketFolder()
+		wrong = k.errors
+	}
+	return ifValid(c, wrong, nil)
+}
+
+// ifValid returns the configuration only if it has no mistakes. err is the error from reading the file.
+func ifValid[F any](file *F, wrong Errors, err error) (*F, error) {
+	if err == nil && len(wrong) > 0 {
+		err = wrong.sorted()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return file, nil
+}
+
+// withFiles is like [ifValid], but also checks the files that the configuration refers to.
+func withFiles[F any, P interface {
+	*F
+	CheckFiles() (warnings Errors, err error)
+}](file P, wrong Errors, err error) (P, Errors, error) {
+	var warnings Errors
+	if err == nil && file != nil {
+		var found error
+		warnings, found = file.CheckFiles()
+		if inFiles, ok := errors.AsType[Errors](found); ok {
+			wrong = append(wrong, inFiles.without(wrong)...)
+		}
+	}
+	file, err = ifValid((*F)(file), wrong, err)
+	return file, warnings, err
+}
+
+// read reads and parses a manager's or an agent's file. If there is no such file, the error ends with ifMissing.
+func read[F any](path, ifMissing string, parse func(path string, data []byte) (*F, Errors)) (*F, Errors, error) {
+	data, err := textfile.Bytes(path, maxFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%w; %s", err, ifMissing)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	file, wrong := parse(path, data)
+	return file, wrong, nil
+}
+
+// parse returns as much of the configuration as it could read, or nil, and all mistakes.
+func parse(path string, data []byte) (*Config, Errors) {
+	c := &Config{Path: path, at: map[string]*token.Position{}}
+	d := &decoder{file: path, at: c.at}
+	if !d.read(data, c) {
+		return nil, d.errors
+	}
+	values := &checker{c: c}
+	values.check()
+	c.invalid = len(d.errors)+len(values.errors) > 0
+	return c, append(d.errors, values.errors.without(d.errors)...)
+}

@@ -1,0 +1,209 @@
+package serve
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file creates the configured buckets, and reports those that do not exist yet. Without them, a cluster has nothing to rebalance and
+// looks balanced, so callers must learn that they are missing.
+
+// creating is the bucket that is being created, and why that has failed so far.
+type creating struct {
+	bucket string
+	err    error
+}
+
+// missingBuckets returns the configured buckets that the manager has yet to create.
+func (m *Manager) missingBuckets(file *config.Config, buckets []rebalance.BucketStatus) []client.MissingBucket {
+	if !m.isCreating() || m.seeded {
+		return nil
+	}
+	missing := missingOf(file, buckets, "")
+	now := m.creating.Load()
+	for i := range missing {
+		switch {
+		case now == nil || now.err == nil:
+		case now.bucket == missing[i].Name:
+			missing[i].Node, missing[i].Reason = m.whyNotCreated(now.err)
+		default:
+			missing[i].Reason = fmt.Sprintf("%q comes first", now.bucket)
+		}
+	}
+	return missing
+}
+
+// whyNotCreated returns why a bucket could not be created, and which node is to blame. It prefers the reason in the node's status.
+func (m *Manager) whyNotCreated(err error) (node, reason string) {
+	var reasons []string
+	if !errors.Is(err, errMaintenance) {
+		for _, n := range m.cluster.NodeStatuses() {
+			if n.State == rebalance.NodeDown {
+				node, reasons = cmp.Or(node, n.Node), append(reasons, fmt.Sprintf("%s is down: %s", n.Node, n.Reason))
+			}
+		}
+	}
+	if len(reasons) == 0 {
+		return nodeOf(err), err.Error()
+	}
+	return node, strings.Join(reasons, "; ")
+}
+
+// nodeOf returns a node that an error is about, or "".
+func nodeOf(err error) string {
+	if e, ok := errors.AsType[*rebalance.NodeError](err); ok {
+		return e.Node
+	}
+	if e, ok := errors.AsType[*rebalance.NodeTakenError](err); ok {
+		return e.Node
+	}
+	if e, ok := errors.AsType[*rebalance.TwoNamesError](err); ok {
+		return e.Nodes[0]
+	}
+	return ""
+}
+
+func missingOf(file *config.Config, buckets []rebalance.BucketStatus, reason string) (missing []client.MissingBucket) {
+	for _, configured := range file.Buckets {
+		if !slices.ContainsFunc(buckets, func(b rebalance.BucketStatus) bool { return b.Name == configured.Name }) {
+			missing = append(missing, client.MissingBucket{Name: configured.Name, Reason: reason})
+		}
+	}
+	return missing
+}
+
+// checkBucketsExist refuses a rebalance, or a plan, that would be complete only because its buckets do not exist yet.
+func (m *Manager) checkBucketsExist(ctx context.Context, in client.RebalanceRequest) error {
+	status, err := m.cluster.Status(ctx)
+	if err != nil {
+		return err
+	}
+	return refuseMissing(in, status.Buckets, m.missingBuckets(m.configuration.current(), status.Buckets))
+}
+
+// CheckBucketsExist is [Manager.checkBucketsExist] for a cluster without a running manager.
+func CheckBucketsExist(ctx context.Context, cluster *rebalance.Cluster, file *config.Config, in client.RebalanceRequest) error {
+	status, err := cluster.Status(ctx)
+	if err != nil {
+		return err
+	}
+	return refuseMissing(in, status.Buckets, missingOf(file, status.Buckets, "a running manager creates it: "+advice.NoManager().Command))
+}
+
+func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus, missing []client.MissingBucket) error {
+	if in.Plan != nil {
+		return nil // a plan names its own buckets
+	}
+	// Removing a node may be what lets the buckets be created.
+	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
+	for _, b := range missing {
+		if all || slices.Contains(in.Buckets, b.Name) {
+			return &client.Problem{Code: client.CodeNotReady, Text: b.String(), Field: "buckets", Value: b.Name}
+		}
+	}
+	return nil
+}
+
+// The first and the longest delay between attempts to create a bucket.
+const (
+	firstCreateDelay = 200 * time.Millisecond
+	maxCreateDelay   = 5 * time.Second
+)
+
+// errMaintenance means that buckets aren't created automatically, because a maintenance window is open.
+var errMaintenance = errors.New("there is a maintenance")
+
+// createConfigured creates a configured bucket. Reasons against creating it don't count if the bucket exists already.
+func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketConfig) error {
+	obstacle := checkQuota(bucket.QuotaBytes)
+	if m.cluster.Maintenance() != nil {
+		obstacle = errMaintenance
+	}
+	if obstacle == nil {
+		return m.cluster.CreateBucket(ctx, bucket)
+	}
+	_, err := m.cluster.Map(ctx, bucket.Name)
+	if errors.Is(err, store.ErrNotFound) {
+		return obstacle
+	}
+	return err
+}
+
+// startCreating starts creating missing buckets in the background. It cancels the work of an earlier call.
+func (m *Manager) startCreating(buckets []rebalance.BucketConfig) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.stopCreating != nil {
+		m.stopCreating()
+	}
+	ctx, stop := context.WithCancel(m.life)
+	before, ended := m.creationDone, make(chan struct{})
+	m.stopCreating, m.creationDone = stop, ended
+	m.background.Go(func() {
+		defer close(ended)
+		defer stop()
+		if before != nil {
+			<-before
+		}
+		if m.createBuckets(ctx, buckets) {
+			m.creating.Store(nil)
+			m.awaitNodes()
+			m.allCreated.Do(func() { close(m.ready) })
+		}
+	})
+}
+
+// isCreating reports whether buckets of the configuration may still be missing.
+func (m *Manager) isCreating() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !closed(m.creationDone)
+}
+
+// createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether all of them exist.
+func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketConfig) bool {
+	for i, bucket := range buckets {
+		logged := ""
+		m.creating.Store(&creating{bucket: bucket.Name})
+		for pause := firstCreateDelay; ; pause = min(2*pause, maxCreateDelay) {
+			err := m.createConfigured(ctx, bucket)
+			if errors.Is(err, store.ErrConflict) {
+				err = nil
+			}
+			if err == nil && i == len(buckets)-1 && m.config.Etcd != nil {
+				err = store.SetFilling(ctx, m.store, false) // the next leader must not create them again
+			}
+			if err == nil {
+				break
+			}
+			if ctx.Err() != nil {
+				return false
+			}
+			if as[*rebalance.BucketTakenError](err) && !closed(m.ready) {
+				m.fail(err) // two managers must not manage the same nodes
+				return false
+			}
+			m.creating.Store(&creating{bucket.Name, err})
+			if text := err.Error(); text != logged {
+				logged = text
+				m.log.Warn("bucket_not_created", "bucket", bucket.Name, "err", err)
+			}
+			if !timing.Sleep(ctx, pause) {
+				return false
+			}
+		}
+	}
+	return true
+}

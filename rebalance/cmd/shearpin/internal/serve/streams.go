@@ -1,0 +1,196 @@
+package serve
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+)
+
+// lines is a streamed answer, a JSON object per line. Each line has its own write deadline.
+type lines struct {
+	w          http.ResponseWriter
+	controller *http.ResponseController
+}
+
+func newLines(w http.ResponseWriter) lines {
+	w.Header().Set("Content-Type", "application/x-ndjson")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx would hold the lines back
+	return lines{w, http.NewResponseController(w)}
+}
+
+func (l lines) write(v any) error {
+	line, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return l.raw(append(line, '\n'))
+}
+
+func (l lines) raw(text []byte) error {
+	web.Extend(l.w, 0)
+	_, err := l.w.Write(text)
+	return err
+}
+
+func (l lines) flush() error { return l.controller.Flush() }
+
+// heartbeat writes an empty line, to show that the stream is alive.
+func (l lines) heartbeat() error {
+	if err := l.raw([]byte("\n")); err != nil {
+		return err
+	}
+	return l.flush()
+}
+
+// follower passes the updates of one rebalance to any number of streams. Its goroutine ends with the rebalance.
+type follower struct {
+	run *rebalance.Run
+
+	mu sync.Mutex
+	// last is the latest update; changed is closed when there is a newer one.
+	last    client.Update
+	changed chan struct{}
+}
+
+func newFollower(run *rebalance.Run) *follower {
+	return &follower{run: run, changed: make(chan struct{})}
+}
+
+// watch follows the rebalance until the rebalance or ctx has ended. lost reports whether the manager has lost its store.
+func (f *follower) watch(ctx context.Context, lost func() bool) {
+	for progress := range f.run.Progress() {
+		f.publish(client.Update{Progress: &progress})
+	}
+	// Wait returns at once, because either the rebalance or the orchestrator has ended.
+	report, err := f.run.Wait(ctx)
+	f.end(report, err, lost())
+}
+
+// end publishes the last update.
+func (f *follower) end(report *rebalance.Report, err error, lost bool) {
+	if lost { // this manager no longer decides how the rebalance ends: the next leader resumes it, or has its report
+		err = &client.Problem{Code: client.CodeNotLeader, Text: "the manager has lost access to its store"}
+	}
+	if err != nil {
+		_, problem := NewProblem(err)
+		f.publish(client.Update{Problem: problem})
+		return
+	}
+	f.publish(client.Update{Report: report})
+}
+
+func (f *follower) publish(update client.Update) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.last = update
+	close(f.changed)
+	f.changed = make(chan struct{})
+}
+
+func (f *follower) latest() (last client.Update, changed <-chan struct{}) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.last, f.changed
+}
+
+// ended reports whether u is the last update.
+func ended(u client.Update) bool { return u.Report != nil || u.Problem != nil }
+
+// stream writes updates until the rebalance has ended or the client has left. When nothing is new it repeats the last
+// one, so that the stream is never silent.
+func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
+	lines := newLines(w)
+	pulse := time.NewTicker(client.Heartbeat)
+	defer pulse.Stop()
+	for {
+		update, changed := f.latest()
+		if update != (client.Update{}) { // otherwise there is no update yet
+			if lines.write(update) != nil || lines.flush() != nil || ended(update) {
+				return
+			}
+		}
+		select {
+		case <-changed:
+		case <-pulse.C:
+		case <-r.Context().Done():
+			return
+		}
+	}
+}
+
+// eventsAhead is how many events may wait for a slow client.
+const eventsAhead = 256
+
+// events writes the event log after a given event, one object per line. With follow it goes on with new events until
+// the client leaves.
+func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
+	since, follow, err := parseEventsQuery(r)
+	if err != nil {
+		refuse(w, err)
+		return
+	}
+	lines := newLines(w)
+	if !follow {
+		events, err := m.cluster.EventLog(r.Context(), since)
+		if err != nil {
+			refuse(w, err)
+			return
+		}
+		for _, event := range events {
+			if lines.write(event) != nil {
+				return
+			}
+		}
+		return
+	}
+	ctx, cancel := context.WithCancel(r.Context())
+	pending := make(chan rebalance.LoggedEvent, eventsAhead)
+	defer func() {
+		cancel()
+		for range pending { // drain the channel until its writer has ended
+		}
+	}()
+	go func() {
+		defer close(pending)
+		for event := range m.cluster.FollowEventLog(ctx, since) {
+			select {
+			case pending <- event:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	pulse := time.NewTicker(client.Heartbeat)
+	defer pulse.Stop()
+	for {
+		select {
+		case event, more := <-pending:
+			if !more || lines.write(event) != nil || len(pending) == 0 && lines.flush() != nil {
+				return
+			}
+		case <-pulse.C:
+			if lines.heartbeat() != nil {
+				return
+			}
+		}
+	}
+}
+
+// parseEventsQuery reads the query parameters.
+func parseEventsQuery(r *http.Request) (since uint64, follow bool, err error) {
+	if text := r.FormValue("since"); text != "" {
+		if since, err = strconv.ParseUint(text, 10, 64); err != nil {
+			return 0, false, &web.FieldError{Field: "since", Value: strconv.Quote(text), Why: "must be the number of an event"}
+		}
+	}
+	err = queryBool(r, "follow", &follow)
+	return since, follow, err
+}
