@@ -21,8 +21,10 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	if p.Creates() {
 		return []cluster.Step{cluster.StepActivate, cluster.StepCommit, cluster.StepState, cluster.StepOpen}
 	}
-	steps := []cluster.Step{
-		cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist, cluster.StepTopology, cluster.StepBarrier,
+	steps := []cluster.Step{cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
+	// An old chain without a majority, as after a failover, acknowledges no durable write. So the new copies have persisted all of them by now.
+	if oldMajority := len(p.Old.Members()) > len(p.Old)/2; oldMajority || p.MovesActive() {
+		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
 	if v != VerifyNothing {
 		steps = append(steps, cluster.StepVerify)

@@ -63,6 +63,7 @@ func scenes() (all []scene) {
 		add("graceful failover", scene{first: operation{"graceful failover", "a"}})
 		add("takeover", scene{spare: "e", first: operation{"move", "e" + chain[1:]}})
 		add("new replica", scene{spare: "e", first: operation{"move", stay + "e"}})
+		add("rebuild", scene{spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"}})
 		add("aborted move", scene{spare: "e", first: operation{"aborted move", "e" + chain[1:]}})
 		add("fewer replicas", scene{first: operation{"move", stay}})
 
