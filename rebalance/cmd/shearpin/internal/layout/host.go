@@ -80,8 +80,8 @@ func checkAddress(address string) error {
 	return nil
 }
 
-// checkSlips rejects a new host that has a [config.Slip].
-func checkSlips(h Host, known []Host) error {
+// checkLikelyMistakes rejects a new host that has a [config.LikelyMistake].
+func checkLikelyMistakes(h Host, known []Host) error {
 	var nodes []rebalance.Node
 	for _, one := range append([]Host{h}, known...) {
 		nodes = append(nodes, rebalance.Node{Name: one.Name, Addr: Host{Address: canonical(one.Address)}.at(enginePort), Group: one.Group})
