@@ -177,7 +177,7 @@ func (c *Cluster) route(documents *store.Buckets, network bucketworker.Options) 
 func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 	return nodes.New(nodes.Options{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Router: c.router, Leadership: c.leadership,
-		Health: c.health, Line: c.commands.Line, HangUp: c.commands.Directly.Forget, ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
+		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget, ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
 		BeforeClients: c.users.BeforeClients,
 		Refused:       func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {

@@ -62,8 +62,8 @@ func Ask[R any](ctx context.Context, send Send, limit time.Duration, node, bucke
 	return answer, err
 }
 
-// Tell is [Ask] for a command without an answer.
-func Tell(ctx context.Context, send Send, limit time.Duration, node, bucket string, c Command[None]) error {
+// Exec is [Ask] for a command without an answer.
+func Exec(ctx context.Context, send Send, limit time.Duration, node, bucket string, c Command[None]) error {
 	_, err := Ask(ctx, send, limit, node, bucket, c)
 	return err
 }

@@ -77,29 +77,29 @@ func (e *Engines) Close() {
 	}
 }
 
-// Line is an otherwise idle connection that shows whether an engine is up: it breaks when the engine exits.
-type Line interface {
+// LivenessConn is an otherwise idle connection that shows whether an engine is up: it breaks when the engine exits.
+type LivenessConn interface {
 	// Connected connects if necessary. lost is closed when the connection breaks.
 	Connected(ctx context.Context) (lost <-chan struct{}, err error)
 	Close() error
 }
 
-// Line returns a line to a node. It connects on first use.
-func (e *Engines) Line(node, bucket string) (Line, error) {
+// DialLiveness returns a liveness connection to a node. It connects on first use.
+func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
 	is, err := e.dial(node, bucket)
-	return &line{KV: is, engines: e, node: node}, err
+	return &livenessConn{KV: is, engines: e, node: node}, err
 }
 
-// line is a [Line] that makes later commands reconnect after its own connection breaks. The machine may have been replaced without closing its sockets.
+// livenessConn makes later commands reconnect after its own connection breaks. The machine may have been replaced without closing its sockets.
 // Idle connections wouldn't notice that, and would keep cached answers of the old engine.
-type line struct {
+type livenessConn struct {
 	engineconn.KV
 	engines *Engines
 	node    string
 	lost    <-chan struct{}
 }
 
-func (l *line) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
+func (l *livenessConn) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
 	lost, err = l.KV.Connected(ctx)
 	if l.lost != nil && lost != l.lost {
 		if pool, closed := l.engines.pool(l.node); closed == nil {

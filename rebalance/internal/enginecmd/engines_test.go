@@ -40,7 +40,7 @@ func TestCommandsOnAWholeBucketRunOneAtATime(t *testing.T) {
 		ended := make(chan error, 4)
 		abandoned, cancel := context.WithCancel(t.Context())
 		for _, ctx := range []context.Context{abandoned, t.Context()} {
-			go func() { ended <- Tell(ctx, engines.Send, 0, "n1", "orders", DeleteEmpty{Bucket: "orders"}) }()
+			go func() { ended <- Exec(ctx, engines.Send, 0, "n1", "orders", DeleteEmpty{Bucket: "orders"}) }()
 			synctest.Wait()
 		}
 		assert.Equal(t, 1, dialled, "the second one waits")
@@ -67,36 +67,36 @@ func TestCommandsOnAWholeBucketRunOneAtATime(t *testing.T) {
 		engines.Forget("n1")
 		assert.Equal(t, 3, closed)
 		engines.Close()
-		require.ErrorIs(t, Tell(t.Context(), engines.Send, 0, "n1", "orders", Reach{}), kv.ErrClosed)
+		require.ErrorIs(t, Exec(t.Context(), engines.Send, 0, "n1", "orders", Reach{}), kv.ErrClosed)
 	})
 }
 
-// engineLine is a connection to an engine whose machine is replaced without closing its sockets.
-type engineLine struct {
+// replacedEngine is a connection to an engine whose machine is replaced without closing its sockets.
+type replacedEngine struct {
 	engineconn.KV
 	lost *chan struct{}
 }
 
-func (l engineLine) Connected(context.Context) (<-chan struct{}, error) { return *l.lost, nil }
-func (l engineLine) Pin(context.Context) (engineconn.KV, string, error) { return l, "", nil }
-func (engineLine) Admits(context.Context) (bool, error)                 { return true, nil }
-func (engineLine) EnableTraffic(context.Context) error                  { return nil }
-func (engineLine) Close() error                                         { return nil }
+func (l replacedEngine) Connected(context.Context) (<-chan struct{}, error) { return *l.lost, nil }
+func (l replacedEngine) Pin(context.Context) (engineconn.KV, string, error) { return l, "", nil }
+func (replacedEngine) Admits(context.Context) (bool, error)                 { return true, nil }
+func (replacedEngine) EnableTraffic(context.Context) error                  { return nil }
+func (replacedEngine) Close() error                                         { return nil }
 
 // Idle connections don't notice that a machine was replaced, and still have cached answers of the old engine.
 func TestCommandsReconnectAfterAnEngineWasLost(t *testing.T) {
 	lost, dialled := make(chan struct{}), 0
 	engines := NewEngines(func(string, string) (engineconn.KV, error) {
 		dialled++
-		return engineLine{lost: &lost}, nil
+		return replacedEngine{lost: &lost}, nil
 	}, func(string) string { return "" })
 	defer engines.Close()
-	line, err := engines.Line("n1", "orders")
+	conn, err := engines.DialLiveness("n1", "orders")
 	require.NoError(t, err)
 	use := func() int {
-		_, err := line.Connected(t.Context())
+		_, err := conn.Connected(t.Context())
 		require.NoError(t, err)
-		require.NoError(t, Tell(t.Context(), engines.Send, 0, "n1", "orders", Admit{}))
+		require.NoError(t, Exec(t.Context(), engines.Send, 0, "n1", "orders", Admit{}))
 		return dialled
 	}
 	assert.Equal(t, 2, use())

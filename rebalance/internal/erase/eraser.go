@@ -252,7 +252,7 @@ func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node strin
 	}
 	e.log(erasure.Bucket, node).Info("documents_erased", "copies", erased.Copies, "deleted", erasure.Deleted)
 	if erased.Admitted { // admit clients last, so that their new documents aren't erased
-		return enginecmd.Tell(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{Load: erased.Load})
+		return enginecmd.Exec(ctx, e.Send, 0, node, erasure.Bucket, enginecmd.Admit{Load: erased.Load})
 	}
 	return nil
 }

@@ -70,7 +70,7 @@ func (n *Creator) logLeftover(bucket string, err error) {
 
 func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
 	return n.withLock(ctx, bucket, node, func(ctx context.Context) error {
-		return enginecmd.Tell(ctx, n.send, n.limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
+		return enginecmd.Exec(ctx, n.send, n.limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
 	})
 }
 
@@ -226,7 +226,7 @@ func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
 	if err != nil {
 		return err
 	}
-	return enginecmd.Tell(ctx, n.send, n.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
+	return enginecmd.Exec(ctx, n.send, n.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
 }
 
 // QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.

@@ -146,7 +146,7 @@ func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercm
 			admit.Own, admit.UUIDs[vb] = append(admit.Own, vb), block.UUIDs[vb]
 		}
 	}
-	return enginecmd.Tell(ctx, d.send, demoteTimeout, node, bucket, admit)
+	return enginecmd.Exec(ctx, d.send, demoteTimeout, node, bucket, admit)
 }
 
 // LostBy reports which vbuckets have no copy on a node any more, according to the map.

@@ -137,7 +137,7 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 // alive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
 func (n *NeededNodes) alive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
-		if enginecmd.Tell(ctx, n.send, explainTimeout, name, "", enginecmd.Reach{}) != nil {
+		if enginecmd.Exec(ctx, n.send, explainTimeout, name, "", enginecmd.Reach{}) != nil {
 			return false
 		}
 	}

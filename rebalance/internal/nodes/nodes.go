@@ -45,8 +45,8 @@ type Options struct {
 	// Leadership is the term for remote agents.
 	Leadership *Leadership
 	Health     *health.Monitor
-	// Line returns a connection that shows whether a node's engine is up.
-	Line func(node, bucket string) (enginecmd.Line, error)
+	// DialLiveness returns a connection that shows whether a node's engine is up.
+	DialLiveness func(node, bucket string) (enginecmd.LivenessConn, error)
 	// HangUp closes the connections to a former member.
 	HangUp func(node string)
 	// BeforeClients must succeed before clients are let in on a node.

@@ -230,28 +230,28 @@ func (c *Commands) Send(ctx context.Context, node, bucket string, o enginecmd.Or
 	return c.Directly.Send(ctx, node, bucket, o)
 }
 
-// Line returns a connection that shows whether a node's engine is up. It connects on first use.
-func (c *Commands) Line(node, bucket string) (enginecmd.Line, error) {
+// DialLiveness returns a connection that shows whether a node's engine is up. It connects on first use.
+func (c *Commands) DialLiveness(node, bucket string) (enginecmd.LivenessConn, error) {
 	if _, remote := c.Members.AgentOf(node); remote {
-		return engine.NewLine(func(ctx context.Context, node, request, bucket string, args, answer any) error {
+		return engine.NewLivenessConn(func(ctx context.Context, node, request, bucket string, args, answer any) error {
 			ctx, done := c.While(ctx, node)
 			defer done()
 			return c.Call(ctx, node, request, bucket, args, answer)
 		}, node, bucket), nil
 	}
-	line, err := c.Directly.Line(node, bucket)
-	return boundedLine{line, c, node}, err
+	conn, err := c.Directly.DialLiveness(node, bucket)
+	return boundedLivenessConn{conn, c, node}, err
 }
 
-// boundedLine is a line that stops waiting once its node counts as unresponsive.
-type boundedLine struct {
-	enginecmd.Line
+// boundedLivenessConn stops waiting once its node counts as unresponsive.
+type boundedLivenessConn struct {
+	enginecmd.LivenessConn
 	commands *Commands
 	node     string
 }
 
-func (a boundedLine) Connected(ctx context.Context) (<-chan struct{}, error) {
+func (a boundedLivenessConn) Connected(ctx context.Context) (<-chan struct{}, error) {
 	ctx, done := a.commands.While(ctx, a.node)
 	defer done()
-	return a.Line.Connected(ctx)
+	return a.LivenessConn.Connected(ctx)
 }

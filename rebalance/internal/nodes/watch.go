@@ -41,7 +41,7 @@ func (n *Creator) PushQuota(bucket, node string) { n.toWatcher(quotaMissing{buck
 func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
 	return &watcher{
 		buckets: n.Buckets, guard: n.Guard, age: n.Age, creator: n.Creator, warmups: n.Warmups, retirer: n.Retirer, durable: &n.Durable,
-		reported: &n.Reported, line: n.Line, refused: n.Refused, send: n.send, limits: n.Limits, log: n.Log,
+		reported: &n.Reported, dial: n.DialLiveness, refused: n.Refused, send: n.send, limits: n.Limits, log: n.Log,
 		publisher: p, maintenance: m, back: back, returned: returned, watches: map[bucketOn]*nodeWatch{},
 	}
 }
@@ -57,7 +57,7 @@ type watcher struct {
 	retirer   *Retirer
 	durable   *DurableReplicas
 	reported  *Reported
-	line      func(node, bucket string) (enginecmd.Line, error)
+	dial      func(node, bucket string) (enginecmd.LivenessConn, error)
 	refused   func(bucket, node string, asked time.Time)
 	send      enginecmd.Send
 	limits    *cluster.Limits
@@ -151,19 +151,19 @@ func (w *watcher) begin(c *actors.Context, at bucketOn) {
 const watchInterval = 200 * time.Millisecond
 
 func (w *nodeWatch) run(ctx context.Context) {
-	line, err := w.line(w.node, w.bucket)
+	conn, err := w.dial(w.node, w.bucket)
 	if err != nil {
 		w.log.Info("node_not_watched", "err", err) // it is no longer a member
 		return
 	}
-	defer func() { _ = line.Close() }()
+	defer func() { _ = conn.Close() }()
 	var last *enginecmd.Admission // nil until the node has had the bucket
 	away, lostBucket := false, false
 	var read time.Time // when the progress of a warm-up was last read
 	for ctx.Err() == nil {
 		asked := time.Now()
 		w.admitted.Store(false)
-		lost, err := line.Connected(ctx)
+		lost, err := conn.Connected(ctx)
 		var is enginecmd.Admission
 		if err == nil {
 			is, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})

@@ -229,7 +229,7 @@ func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) 
 	}
 	copies, err = enginecmd.Ask(ctx, send, 0, at, doc.Name, enginecmd.ReadCopies{})
 	if err == nil && !is.Found && len(copies) == 0 {
-		err = enginecmd.Tell(ctx, send, 0, at, doc.Name, enginecmd.DeleteEmpty{Bucket: doc.Name})
+		err = enginecmd.Exec(ctx, send, 0, at, doc.Name, enginecmd.DeleteEmpty{Bucket: doc.Name})
 	}
 	return copies, err
 }

@@ -71,7 +71,7 @@ func (l *List) set(ctx context.Context, content any) error {
 	if err != nil {
 		return err
 	}
-	return enginecmd.Tell(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
+	return enginecmd.Exec(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
 }
 
 // replace sends a newer list and keeps the identity.

@@ -123,7 +123,7 @@ func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready co
 			err = p.Guard.Map(ctx, to.bucket, to.node)
 		}
 		if err == nil {
-			err = enginecmd.Tell(ctx, p.Send, 0, to.node, to.bucket, enginecmd.Publish{
+			err = enginecmd.Exec(ctx, p.Send, 0, to.node, to.bucket, enginecmd.Publish{
 				Bucket: to.bucket, Epoch: generation, Revision: ready.revision, Config: ready.config, Guest: guest,
 			})
 		}

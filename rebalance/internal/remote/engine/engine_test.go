@@ -143,7 +143,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}), ask(enginecmd.MeasureDisk{Directory: "data"}),
 		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),
 		func(ctx context.Context, send enginecmd.Send) (any, error) {
-			if err := enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {
+			if err := enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {
 				return nil, err
 			}
 			return ask(enginecmd.Shut{})(ctx, send)
@@ -170,9 +170,9 @@ func TestClientsAreNotAdmittedToACopyWithAnotherUUID(t *testing.T) {
 	ctx, send := t.Context(), Send(b.call)
 	require.NoError(t, b.direct(t, "orders").SetVBucket(ctx, 1, mcbp.VBucketActive, [][]string{{"n1"}}))
 	admit := func(uuid uint64) error {
-		return enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{Own: []uint16{1}, UUIDs: map[uint16]uint64{1: uuid}})
+		return enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{Own: []uint16{1}, UUIDs: map[uint16]uint64{1: uuid}})
 	}
-	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
+	require.NoError(t, enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	shut, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
 	require.NoError(t, err)
 	require.ErrorContains(t, admit(shut.Copies[1].UUID+1), "the engine may have restarted")
@@ -184,7 +184,7 @@ func TestAnOlderMapDoesNotReplaceANewerOne(t *testing.T) {
 	ctx, send := t.Context(), Send(b.call)
 	publish := func(epoch, revision int64) error {
 		text := fmt.Appendf(nil, `{"rev":%d,"nodes":[{"rev":90}],"revEpoch":%d}`, revision, epoch)
-		return enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Publish{Bucket: "orders", Epoch: epoch, Revision: revision, Config: text})
+		return enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Publish{Bucket: "orders", Epoch: epoch, Revision: revision, Config: text})
 	}
 	require.NoError(t, publish(2, 7))
 	require.NoError(t, publish(2, 7), "the same again")
@@ -198,25 +198,25 @@ func TestAnOlderMapDoesNotReplaceANewerOne(t *testing.T) {
 	require.NoError(t, publish(3, 1))
 
 	list := enginecmd.Publish{Epoch: 1, Revision: 1, Config: []byte(`{"rev":1,"revEpoch":1}`)}
-	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "", list), "the list of nodes has a revision of its own")
+	require.NoError(t, enginecmd.Exec(ctx, send, 0, "n1", "", list), "the list of nodes has a revision of its own")
 }
 
-func (b *agent) line(t *testing.T) *Line {
+func (b *agent) dialLiveness(t *testing.T) *LivenessConn {
 	t.Helper()
-	line := NewLine(b.call, "n1", "orders")
-	t.Cleanup(func() { require.NoError(t, line.Close()) })
-	return line
+	conn := NewLivenessConn(b.call, "n1", "orders")
+	t.Cleanup(func() { require.NoError(t, conn.Close()) })
+	return conn
 }
 
 func TestAManagerNoticesWhenTheEngineIsLost(t *testing.T) {
 	b := start(t, kvnode.Options{})
-	line := b.line(t)
-	lost, err := line.Connected(t.Context())
+	conn := b.dialLiveness(t)
+	lost, err := conn.Connected(t.Context())
 	require.NoError(t, err)
-	again, err := line.Connected(t.Context())
+	again, err := conn.Connected(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, lost, again)
-	other, err := b.line(t).Connected(t.Context())
+	other, err := b.dialLiveness(t).Connected(t.Context())
 	require.NoError(t, err)
 	select {
 	case <-lost:
@@ -226,7 +226,7 @@ func TestAManagerNoticesWhenTheEngineIsLost(t *testing.T) {
 	b.node.Kill()
 	<-lost
 	<-other
-	_, err = line.Connected(t.Context())
+	_, err = conn.Connected(t.Context())
 	var failed *kv.ConnectError
 	require.ErrorAs(t, err, &failed)
 }
@@ -239,7 +239,7 @@ func TestDisablingTrafficInvalidatesTheCacheOfOtherConnections(t *testing.T) {
 		require.NoError(t, err)
 		return is.Admits
 	}
-	require.NoError(t, enginecmd.Tell(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
+	require.NoError(t, enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	assert.True(t, admits())
 	_, err := b.engine.Do(ctx, "orders", false, func(ctx context.Context, _ enginecmd.Engine) (any, error) { // occupies the connection with the cached answer
 		return enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.Shut{})
@@ -268,9 +268,9 @@ func TestARefusedConnectionKeepsItsBackoff(t *testing.T) {
 		return refusing{}, nil
 	}})}
 	defer func() { require.NoError(t, b.engine.Close()) }()
-	line := b.line(t)
+	conn := b.dialLiveness(t)
 	for range 5 {
-		_, err := line.Connected(t.Context())
+		_, err := conn.Connected(t.Context())
 		require.ErrorIs(t, err, mcbp.StatusAuthError)
 		_, err = enginecmd.Ask(t.Context(), Send(b.call), 0, "n1", "orders", enginecmd.ReadCopies{})
 		require.ErrorIs(t, err, mcbp.StatusAuthError)
@@ -281,15 +281,15 @@ func TestARefusedConnectionKeepsItsBackoff(t *testing.T) {
 func TestClosingALineEndsItsRequests(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	b.away.Store(true)
-	line, ended := b.line(t), make(chan error)
+	conn, ended := b.dialLiveness(t), make(chan error)
 	go func() {
-		_, err := line.Connected(context.Background())
+		_, err := conn.Connected(context.Background())
 		ended <- err
 	}()
 	<-b.waiting
-	require.NoError(t, line.Close())
+	require.NoError(t, conn.Close())
 	require.ErrorIs(t, <-ended, kv.ErrClosed)
-	_, err := line.Connected(t.Context())
+	_, err := conn.Connected(t.Context())
 	require.ErrorIs(t, err, kv.ErrClosed)
 }
 
@@ -299,17 +299,17 @@ func TestTheAgentTimesOutBeforeTheManager(t *testing.T) {
 		asked = args.(order[any])
 		return nil
 	})
-	require.NoError(t, enginecmd.Tell(t.Context(), send, time.Minute, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
+	require.NoError(t, enginecmd.Exec(t.Context(), send, time.Minute, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
 	assert.Positive(t, asked.Limit())
 	assert.Less(t, asked.Limit(), time.Minute-answerMargin+time.Second)
-	require.NoError(t, enginecmd.Tell(t.Context(), send, 0, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
+	require.NoError(t, enginecmd.Exec(t.Context(), send, 0, "n1", "orders", enginecmd.SetQuota{Bytes: 1}))
 	assert.Zero(t, asked.Limit())
 }
 
 func TestAClosedEngineRefusesRequests(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	require.NoError(t, b.engine.Close())
-	require.ErrorIs(t, enginecmd.Tell(t.Context(), Send(b.call), 0, "n1", "orders", enginecmd.Reach{}), kv.ErrClosed)
+	require.ErrorIs(t, enginecmd.Exec(t.Context(), Send(b.call), 0, "n1", "orders", enginecmd.Reach{}), kv.ErrClosed)
 }
 
 func TestMalformedRequestsAreRefused(t *testing.T) {

@@ -153,9 +153,9 @@ func TestAnOlderManagerCreatesBucketsAndPublishesMaps(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, enginecmd.Created{Found: true, VBuckets: 4}, is)
 	publish := enginecmd.Publish{Bucket: "orders", Epoch: 2, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":2}`)}
-	require.NoError(t, enginecmd.Tell(t.Context(), send(call), 0, "n1", "orders", publish))
+	require.NoError(t, enginecmd.Exec(t.Context(), send(call), 0, "n1", "orders", publish))
 	publish.Epoch = 1
-	require.ErrorAs(t, enginecmd.Tell(t.Context(), send(call), 0, "n1", "orders", publish), new(*enginecmd.OldMapError))
+	require.ErrorAs(t, enginecmd.Exec(t.Context(), send(call), 0, "n1", "orders", publish), new(*enginecmd.OldMapError))
 }
 
 func TestMalformedRequestsAreRefused(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// Line is an [enginecmd.Line] through a node's agent. Its methods may be called from any goroutine.
-type Line struct {
+// LivenessConn is an [enginecmd.LivenessConn] through a node's agent. Its methods may be called from any goroutine.
+type LivenessConn struct {
 	call         Caller
 	node, bucket string
 
@@ -21,16 +21,16 @@ type Line struct {
 	work sync.WaitGroup
 }
 
-// NewLine returns a line to a node's engine. It sends no requests before the first call of Connected.
-func NewLine(call Caller, node, bucket string) *Line {
-	l := &Line{call: call, node: node, bucket: bucket}
+// NewLivenessConn returns a liveness connection to a node's engine. It sends no requests before the first call of Connected.
+func NewLivenessConn(call Caller, node, bucket string) *LivenessConn {
+	l := &LivenessConn{call: call, node: node, bucket: bucket}
 	l.life, l.end = context.WithCancelCause(context.Background())
 	return l
 }
 
 // Connected makes the agent open a dedicated connection to the engine, unless there is one. lost is closed when it breaks, or when the
 // agent no longer answers.
-func (l *Line) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
+func (l *LivenessConn) Connected(ctx context.Context) (lost <-chan struct{}, err error) {
 	l.mu.Lock()
 	lost = l.lost
 	l.mu.Unlock()
@@ -68,7 +68,7 @@ func (l *Line) Connected(ctx context.Context) (lost <-chan struct{}, err error) 
 }
 
 // Close ends all calls.
-func (l *Line) Close() error {
+func (l *LivenessConn) Close() error {
 	l.mu.Lock()
 	l.end(kv.ErrClosed)
 	l.mu.Unlock()
