@@ -310,7 +310,7 @@ func (c *Cluster) newInspector(snapshot *orchestrator.Snapshot) *inspect.Inspect
 		Identity:     func() ClusterIdentity { return n.Engines.Identity.Load().ClusterIdentity },
 		NodeStatuses: n.NodeStatuses, Erasures: n.Eraser.Left, UsersBehind: c.users.Behind, AgentAnswers: c.router.Remote.Answers,
 		Differences:  n.Reported.Differences,
-		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Alone.Contested,
+		Orchestrator: c.control, AutoFailover: c.autoFailover, Snapshot: snapshot.View, Contested: c.janitor.Standalone.Contested,
 		Safety: c.janitor.Repairer.Safety, FailoverLosses: c.control.Failovers.KnownLosses,
 	}, c.config.EventLog)
 }

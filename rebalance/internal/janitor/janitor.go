@@ -59,14 +59,14 @@ type Parts struct {
 // Janitor makes the copies and streams of buckets match their maps again, if that loses no data.
 type Janitor struct {
 	*Parts
-	Repairer *repair.Repairer
-	Alone    *aloneBuckets
-	runs     atomic.Int64
+	Repairer   *repair.Repairer
+	Standalone *standaloneBuckets
+	runs       atomic.Int64
 }
 
 // New returns a janitor. Its process must be started separately.
 func New(parts *Parts) *Janitor {
-	j := &Janitor{Parts: parts, Alone: &aloneBuckets{Parts: parts}}
+	j := &Janitor{Parts: parts, Standalone: &standaloneBuckets{Parts: parts}}
 	j.Repairer = repair.New(repair.Env{
 		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
@@ -271,7 +271,7 @@ func (j *process) next(c *actors.Context) {
 		}
 		buckets := q.call.Buckets
 		if buckets == nil {
-			j.Alone.takeAll(ctx)
+			j.Standalone.takeAll(ctx)
 			all, err := j.Buckets.Choose(ctx, nil)
 			if err != nil {
 				report.Buckets = append(report.Buckets, cluster.JanitorBucketReport{Errs: []error{err}})

@@ -30,7 +30,7 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	if err := c.idle(ctx); err != nil {
 		return err
 	}
-	taken, err := c.Janitor.Alone.TakeOrConfigure(ctx, config)
+	taken, err := c.Janitor.Standalone.TakeOrConfigure(ctx, config)
 	if err == nil && !taken {
 		err = c.createEverywhere(ctx, config)
 	}

@@ -154,7 +154,7 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 // checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be started later. But if only the system
 // port is silent, the node would count as up although nothing can replicate from it.
 func (c *Control) checkAdded(ctx context.Context, node cluster.Node) error {
-	if err := c.Janitor.Alone.Check(ctx, node); err != nil {
+	if err := c.Janitor.Standalone.Check(ctx, node); err != nil {
 		return err
 	}
 	why, silent := c.checkPorts(ctx, node)

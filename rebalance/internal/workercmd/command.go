@@ -182,7 +182,7 @@ type Expelled struct {
 func (c Prepare) String() string       { return fmt.Sprintf("preparation for epoch %d", c.Epoch) }
 func (EndReplications) String() string { return "the close of its streams" }
 func (c Expel) String() string {
-	return "the end of what " + strings.Join(c.Consumers, ", ") + " take over"
+	return "the end of the takeovers by " + strings.Join(c.Consumers, ", ")
 }
 
 // Reads are answered at any time, in any epoch.
@@ -225,7 +225,7 @@ type (
 func (c ReadSeqno) String() string      { return "its seqno" }
 func (c AwaitPersisted) String() string { return fmt.Sprintf("persistence of seqno %d", c.Seqno) }
 func (c ReadBackfill) String() string   { return "the backfill of " + c.Consumer }
-func (c ReadDigest) String() string     { return "what its data come to" }
+func (c ReadDigest) String() string     { return "its digest" }
 func (ReadHistory) String() string      { return "its failover log" }
 func (ReadReplication) String() string  { return "its stream" }
 func (Query) String() string            { return "its vbucket states" }

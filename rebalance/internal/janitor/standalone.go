@@ -32,8 +32,8 @@ func (e bucketExists) Error() string { return fmt.Sprintf("bucket %q exists", st
 // Is makes the error match [store.ErrConflict], whose own text is about concurrent writes.
 func (e bucketExists) Is(target error) bool { return target == store.ErrConflict }
 
-// aloneBuckets finds standalone buckets on members, and takes them over.
-type aloneBuckets struct {
+// standaloneBuckets finds standalone buckets on members, and takes them over.
+type standaloneBuckets struct {
 	*Parts
 	// mu is held during a take-over. said has the refusal that was last logged for each bucket.
 	mu   sync.Mutex
@@ -42,14 +42,14 @@ type aloneBuckets struct {
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
 }
 
-// aloneBucket is a standalone bucket that has documents.
-type aloneBucket struct {
+// standaloneBucket is a standalone bucket that has documents.
+type standaloneBucket struct {
 	node string
 	publish.Published
 }
 
 // takeAll takes over the members' standalone buckets, unless the cluster has them already.
-func (a *aloneBuckets) takeAll(ctx context.Context) {
+func (a *standaloneBuckets) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
 	defer func() { a.separate.Store(&separate) }()
 	for _, bucket := range a.Engines.StandaloneBuckets(settings.NamesOf(a.Members.Active())...) {
@@ -78,7 +78,7 @@ func (a *aloneBuckets) takeAll(ctx context.Context) {
 }
 
 // stranger returns a *[cluster.SeparateBucketsError] if a bucket has documents on members that are not among its servers.
-func (a *aloneBuckets) stranger(ctx context.Context, bucket string) error {
+func (a *standaloneBuckets) stranger(ctx context.Context, bucket string) error {
 	doc, err := a.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil //nolint:nilerr // the bucket doesn't exist, or the janitor's run reports the error
@@ -96,7 +96,7 @@ func (a *aloneBuckets) stranger(ctx context.Context, bucket string) error {
 }
 
 // Contested returns the members with documents that cannot be taken over, and why.
-func (a *aloneBuckets) Contested() (members []cluster.ContestedMember) {
+func (a *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 	separate := a.separate.Load()
 	if separate == nil {
 		return nil
@@ -111,7 +111,7 @@ func (a *aloneBuckets) Contested() (members []cluster.ContestedMember) {
 
 // take takes over a member's standalone bucket if it has documents. With anySize, any number of vbuckets is accepted, and a later request to create
 // the bucket can still choose the other settings. The caller holds mu.
-func (a *aloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
+func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
 	if _, err := a.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
 	}
@@ -172,7 +172,7 @@ func checkKind(config cluster.BucketConfig) error {
 }
 
 // find returns the members on which the bucket is standalone and has documents.
-func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (found []aloneBucket, err error) {
+func (a *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (found []standaloneBucket, err error) {
 	var ask []string
 	for _, node := range members {
 		_ = a.Guard.Pass(ctx, nodes.TakeOver, "", node.Name) // queries the node unless that has been done
@@ -180,16 +180,16 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 			ask = append(ask, node.Name)
 		}
 	}
-	answers, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (aloneBucket, error) {
+	answers, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (standaloneBucket, error) {
 		published, err := a.Age.PublishedOn(ctx, node, bucket)
 		if err != nil || !published.Standalone {
-			return aloneBucket{}, err
+			return standaloneBucket{}, err
 		}
 		used, err := a.Creator.Used(ctx, node, bucket)
 		if err != nil || !used {
-			return aloneBucket{}, err
+			return standaloneBucket{}, err
 		}
-		return aloneBucket{node, published}, nil
+		return standaloneBucket{node, published}, nil
 	})
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		if answers[node].node != "" {
@@ -200,7 +200,7 @@ func (a *aloneBuckets) find(ctx context.Context, bucket string, members []cluste
 }
 
 // Check refuses a node with documents in a standalone bucket, if the cluster or another member has a bucket of that name too.
-func (a *aloneBuckets) Check(ctx context.Context, node cluster.Node) error {
+func (a *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 	for _, bucket := range a.Engines.StandaloneBuckets(node.Name) {
 		found, err := a.find(ctx, bucket, []cluster.Node{node})
 		if err != nil || len(found) == 0 {
@@ -219,7 +219,7 @@ func (a *aloneBuckets) Check(ctx context.Context, node cluster.Node) error {
 
 // TakeOrConfigure handles a request to create a bucket that already exists, either as a standalone bucket on a node, or in the cluster, perhaps
 // because the janitor has just taken it over.
-func (a *aloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
+func (a *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	switch _, err := a.Buckets.Get(ctx, config.Name); {
@@ -233,7 +233,7 @@ func (a *aloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.Bucke
 }
 
 // configure applies the settings of a create request to a bucket that was taken over. For any other bucket, it reports that the name is in use.
-func (a *aloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
+func (a *standaloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
 	taken, err := a.Creator.TakenOver(ctx, config.Name)
 	if err != nil || !taken {
 		return cmp.Or(err, error(bucketExists(config.Name)))
