@@ -2,6 +2,7 @@ package interop
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -28,7 +29,10 @@ func (t *turn) restart() map[string]float64 {
 	at := t.admin(0)
 	data := kvclient.New(kvclient.Options{Bucket: "orders", Seeds: []string{at.Addr}, Credentials: at.Credentials, TLS: at.TLS})
 	defer data.Close()
-	t.writeDocuments(data, 2**costsVBuckets, 256)
+	for i := range 2 * *costsVBuckets { // unlike a batch, Set retries while the new bucket's map is being published
+		_, err := data.Set(t.t.Context(), fmt.Sprint("document-", i), kv.Item{Value: []byte("value")})
+		require.NoError(t.t, err)
+	}
 	near := t.crashAndWrite(1)
 	t.must("wait", "--healthy")
 	t.setSlowness(slowness{delay: delay})
