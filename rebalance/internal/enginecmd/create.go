@@ -106,7 +106,8 @@ func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began t
 	ctx, cancel := context.WithTimeout(ctx, createTimeout)
 	defer cancel()
 	for meter != nil && ctx.Err() == nil {
-		if why := meter.CreateError(began); strings.Contains(why, strconv.Quote(c.Bucket)) {
+		why := meter.CreateError(began)
+		if strings.Contains(why, strconv.Quote(c.Bucket)) || strings.Contains(why, "["+c.Bucket+"]") { // as 8.0 and 7.6 print the name
 			return printable.Line(why)
 		}
 		timing.Sleep(ctx, createInterval)

@@ -1,6 +1,7 @@
 package enginecmd
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"path/filepath"
@@ -143,19 +144,23 @@ func TestABucketThatLoadsForTooLongIsNotCalledSilent(t *testing.T) {
 func TestTheReasonForARefusedBucketComesFromTheEnginesLog(t *testing.T) {
 	const (
 		printed = `Failed to create bucket {"bucket":"orders","error":"unknown file version"}`
+		by76    = "29: Failed to create bucket [orders]: unknown file version"
 		refused = "CREATE_BUCKET vb 0: not stored (0x05): "
 		unknown = "the engine could not create the bucket, and its log says why"
 	)
 	for name, test := range map[string]struct {
 		bucket, said, want string
+		line               string
 		age                time.Duration
 		remote             bool
 	}{
-		"it is printed":            {bucket: "orders", want: printed},
-		"it is of another bucket":  {bucket: "order", want: unknown},
-		"it is of an old attempt":  {bucket: "orders", age: time.Minute, want: unknown},
-		"the engine has no agent":  {bucket: "orders", remote: true, want: unknown},
-		"the answer has it anyway": {bucket: "orders", said: "no space", want: "no space"},
+		"it is printed":                   {bucket: "orders", want: printed},
+		"it is of another bucket":         {bucket: "order", want: unknown},
+		"7.6 prints it":                   {bucket: "orders", line: by76, want: by76},
+		"7.6 prints it of another bucket": {bucket: "order", line: by76, want: unknown},
+		"it is of an old attempt":         {bucket: "orders", age: time.Minute, want: unknown},
+		"the engine has no agent":         {bucket: "orders", remote: true, want: unknown},
+		"the answer has it anyway":        {bucket: "orders", said: "no space", want: "no space"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -169,7 +174,7 @@ func TestTheReasonForARefusedBucketComesFromTheEnginesLog(t *testing.T) {
 				}
 				printing := time.AfterFunc(120*time.Millisecond, func() {
 					path := filepath.Join(folder, "create-error")
-					assert.NoError(t, os.WriteFile(path, []byte(printed), 0o600))
+					assert.NoError(t, os.WriteFile(path, []byte(cmp.Or(test.line, printed)), 0o600))
 					assert.NoError(t, os.Chtimes(path, time.Time{}, time.Now().Add(-test.age)))
 				})
 				defer printing.Stop()
