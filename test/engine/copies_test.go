@@ -27,7 +27,7 @@ func TestWhatHasArrivedIsNotTheEndOfTheSnapshot(t *testing.T) {
 		return info.HighSeqno == 80
 	})
 	assert.Equal(t, "200", b.stat("vbucket-seqno 3", "vb_3:high_seqno"), "the end of the snapshot")
-	assert.Equal(t, "80", b.stat("vbucket-seqno 3", "vb_3:abs_high_seqno"), "from 8.0 on")
+	assert.Equal(t, "80", b.stat("vbucket-seqno 3", "vb_3:abs_high_seqno"), "what has arrived")
 	seqnos, err := b.AllVBSeqnos(t.Context())
 	require.NoError(t, err)
 	assert.EqualValues(t, 80, seqnos[3])

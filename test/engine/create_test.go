@@ -75,6 +75,10 @@ func TestASettingIsHonouredOrRefused(t *testing.T) {
 // A configuration that the engine does not accept is answered with "not stored", and leaves no bucket behind.
 func TestABucketHasAtMost65535VBuckets(t *testing.T) {
 	on := realEngine(t, "such limit: buckets of 65 536 vbuckets that exist go on living on it")
+	if on.is76(t) {
+		accepts65536VBuckets(t)
+		return
+	}
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()
 	name := newName()
@@ -82,6 +86,19 @@ func TestABucketHasAtMost65535VBuckets(t *testing.T) {
 	there, err := admin.Buckets(t.Context())
 	require.NoError(t, err)
 	assert.NotContains(t, there, name)
+}
+
+// accepts65536VBuckets shows that 7.6 doesn't check the limit, so the manager must. The engine then spins until it is killed, because its loops
+// count vbuckets in 16 bits.
+func accepts65536VBuckets(t *testing.T) {
+	theNode(t).mustBeOurs(t)
+	doomed, err := startNode(t.TempDir(), "n1")
+	require.NoError(t, err)
+	defer doomed.close()
+	admin := connect(t, doomed.endpoint, "")
+	defer func() { _ = admin.Close() }()
+	name := newName()
+	assert.NoError(t, admin.CreateBucket(t.Context(), name, bucketConfig(name, 1<<16, "persistent")))
 }
 
 const (
@@ -152,7 +169,7 @@ func TestABucketOfWhichTheNodeHasOnlyTheMap(t *testing.T) {
 	assert.NoError(t, admin.CreateBucket(t.Context(), names[0], bucketConfig(names[0], 16, "persistent")))
 }
 
-// Files written with an encryption key cannot be opened without it, and a create without the key says so.
+// Files written with an encryption key cannot be opened without it, and a create without the key says so. 7.6 ignores the key, and encrypts nothing.
 func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
 	on := realEngine(t, "encrypted files")
 	on.mustBeOurs(t)
@@ -163,10 +180,16 @@ func TestABucketIsNotCreatedWithoutItsKey(t *testing.T) {
 	b.serve()
 	b.fill(3, 1)
 	b.restart()
-	admin := connect(t, on.endpoint, "")
-	defer func() { _ = admin.Close() }()
-	assert.ErrorIs(t, admin.CreateBucket(t.Context(), name, config), mcbp.StatusKeyNotAvailable)
+	if on.is76(t) {
+		b.config = config
+	} else {
+		admin := connect(t, on.endpoint, "")
+		defer func() { _ = admin.Close() }()
+		assert.ErrorIs(t, admin.CreateBucket(t.Context(), name, config), mcbp.StatusKeyNotAvailable)
+	}
 	b.create()
+	_, err := b.Get(t.Context(), 3, "k1")
+	assert.NoError(t, err)
 }
 
 // A bucket can be set to refuse writes for a reason that clients are told, such as a full disk.

@@ -12,8 +12,20 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// twoNodes returns a bucket whose vbucket 3 is active with ten documents, and the same bucket without vbuckets on a second node. Both are nil if
-// the test can't start a node.
+// refusesFiles reports whether the nodes are engines 7.6, which can't copy files, and then checks how they refuse. The janitor asks every node for
+// leftover snapshots, and relies on that answer.
+func refusesFiles(source, target *bucket) bool {
+	t := target.t
+	if !target.node.is76(t) {
+		return false
+	}
+	assert.ErrorIs(t, target.DownloadSnapshot(t.Context(), 3, source.node.endpoint), mcbp.StatusUnknownCommand)
+	_, err := source.Snapshots(t.Context())
+	assert.ErrorIs(t, err, mcbp.StatusKeyNotFound)
+	return true
+}
+
+// twoNodes returns a bucket whose vbucket 3 is active with ten documents, and the same bucket without vbuckets on a second node.
 func twoNodes(t *testing.T, eviction string) (source, target *bucket) {
 	theNode(t).mustBeOurs(t)
 	second, err := startNode(t.TempDir(), "n1")
@@ -56,6 +68,9 @@ func (b *bucket) copyFrom(source *bucket) uint64 {
 func TestDocumentsThatCameAsFilesAreOnlyFoundWithFullEviction(t *testing.T) {
 	for eviction, expected := range map[string]error{"full_eviction": nil, "value_only": mcbp.StatusKeyNotFound} {
 		source, target := twoNodes(t, eviction)
+		if refusesFiles(source, target) {
+			return
+		}
 		assert.EqualValues(t, 10, target.copyFrom(source))
 		assert.ErrorIs(t, target.LoadSnapshot(t.Context(), 3), mcbp.StatusKeyExists)
 		details, err := target.VBucketDetails(t.Context(), 3)
@@ -73,6 +88,9 @@ func TestDocumentsThatCameAsFilesAreOnlyFoundWithFullEviction(t *testing.T) {
 
 func TestAnOldSnapshotIsUsedUntilBothNodesHaveReleasedIt(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
+	if refusesFiles(source, target) {
+		return
+	}
 	require.Equal(t, kv.SnapshotAvailable, target.download(source.node.endpoint).Status)
 	source.fill(3, 5)
 	target.restart()
@@ -90,6 +108,9 @@ func TestAnOldSnapshotIsUsedUntilBothNodesHaveReleasedIt(t *testing.T) {
 
 func TestAFailedDownloadIsNotLoadedAndDoesNotBlockDCP(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
+	if refusesFiles(source, target) {
+		return
+	}
 	stranger := source.node.endpoint
 	stranger.Credentials = kv.Credentials{User: "nobody", Password: "a wrong password"}
 	failed := target.download(stranger)
@@ -102,6 +123,9 @@ func TestAFailedDownloadIsNotLoadedAndDoesNotBlockDCP(t *testing.T) {
 
 func TestAPendingDurableWriteComesWithTheFilesAndEndsOnce(t *testing.T) {
 	source, target := twoNodes(t, "full_eviction")
+	if refusesFiles(source, target) {
+		return
+	}
 	require.NoError(t, source.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{source.node.name, target.node.name}}))
 	acknowledged := make(chan mcbp.Status, 1)
 	go func() { acknowledged <- source.durableSet(3, "durable") }()

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -93,6 +94,16 @@ func realEngine(t *testing.T, lacking string) *node {
 func (n *node) mustBeOurs(t *testing.T) {
 	t.Helper()
 	needs.That(t, n.kill != nil, "a node that the tests have started, not -endpoints")
+}
+
+// is76 reports whether the node is an engine 7.6, the oldest that Shearpin runs.
+func (n *node) is76(t *testing.T) bool {
+	admin := connect(t, n.endpoint, "")
+	defer func() { _ = admin.Close() }()
+	answer, err := admin.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpVersion})
+	require.NoError(t, err)
+	require.Equal(t, mcbp.StatusSuccess, answer.Status())
+	return strings.HasPrefix(string(answer.Value()), "7.6.")
 }
 
 func startNode(dir, name string) (*node, error) {

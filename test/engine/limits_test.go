@@ -73,6 +73,10 @@ func TestSystemPortsHaveTheirOwnConnections(t *testing.T) {
 		}
 		return accepted
 	}
-	assert.InDelta(t, all-reserved, fill(on.endpoint.Addr), 1, "engines count a new connection after they have checked the limit")
+	free := all - reserved
+	if theNode(t).is76(t) {
+		free -= 3 // it counts its listening sockets as connections
+	}
+	assert.InDelta(t, free, fill(on.endpoint.Addr), 1, "engines count a new connection after they have checked the limit")
 	assert.Equal(t, reserved, fill(on.system))
 }

@@ -175,14 +175,18 @@ func TestUnloadingABucketIsACleanStopUnlessItIsForced(t *testing.T) {
 	}
 }
 
-// Warm-up applies the manifest of CREATE_BUCKET to the actives. Its events get a branch of their own, even after a clean stop.
+// Warm-up applies the manifest of CREATE_BUCKET to the actives. Its events get a branch of their own, even after a clean stop. 7.6 ignores it.
 func TestANewerManifestTakesSeqnosBeforeAdmission(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 2)
 	b.config += ";collection_manifest=" + base64.RawURLEncoding.EncodeToString(manifest(1, "orders:8").Text)
 	b.stopAndLoad()
-	assert.EqualValues(t, 3, b.copyOf(3).HighSeqno)
-	assert.Equal(t, []uint64{2, 0}, b.branches(3))
+	seqno, branches := 3, []uint64{2, 0}
+	if b.node.is76(t) {
+		seqno, branches = 2, []uint64{0}
+	}
+	assert.EqualValues(t, seqno, b.copyOf(3).HighSeqno)
+	assert.Equal(t, branches, b.branches(3))
 }
 
 // A copy that was promoted inside a snapshot is still inside it on disk, so its new branch begins below what it has.

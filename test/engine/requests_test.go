@@ -36,6 +36,8 @@ import (
 // RANGE_SCAN_CONTINUE with its id and the limits on documents, milliseconds and bytes, "scan" those of RANGE_SCAN_CANCEL.
 //
 // "unlocked KEY" repeats a GET until the document is not locked.
+//
+// Where the versions differ, each has its own block, marked engine=7.6 or engine=8.0. The embedded node answers as 8.0 does.
 func TestRequests(t *testing.T) {
 	long.Only(t)
 	datadriven.Walk(t, "testdata/requests", func(t *testing.T, path string) {
@@ -48,7 +50,11 @@ func TestRequests(t *testing.T) {
 		log, err := b.FailoverLog(t.Context(), 3)
 		require.NoError(t, err)
 		talk := &conversation{peers: map[string]*peer{}, uuid: strconv.FormatUint(log[0].UUID, 10)}
+		is76 := b.node.is76(t)
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			if version, marked := d.Arg("engine"); marked && (version.SingleVal(t) == "7.6") != is76 {
+				return d.Expected
+			}
 			return talk.block(t, b, d)
 		})
 	})
@@ -86,7 +92,9 @@ func (c *conversation) block(t *testing.T, b *bucket, d *datadriven.TestData) st
 	if p == nil {
 		var features []mcbp.Feature
 		for _, arg := range d.CmdArgs {
-			features = append(features, featureNamed(t, arg.Key))
+			if arg.Key != "engine" {
+				features = append(features, featureNamed(t, arg.Key))
+			}
 		}
 		p = greeted(b, features...)
 		c.peers[d.Cmd] = p

@@ -23,10 +23,17 @@ import (
 // Each file is named after the eviction policy of its bucket, which has been loaded after a restart. Each block is the next state of that bucket. It
 // lists the commands by the state of the vbucket, the document that they ask for, and the outcome. A request that a pending vbucket holds is
 // released by making the vbucket active.
+//
+// 7.6 has its own tables. The same commands take seqnos, but while clients aren't admitted, it answers "temporary failure" where 8.0 says that the
+// vbucket or the document is missing.
 func TestEveryCommandInEveryState(t *testing.T) {
 	long.Only(t)
 	theNode(t).mustBeOurs(t)
-	datadriven.Walk(t, "testdata/states", func(t *testing.T, path string) {
+	tables := "testdata/states"
+	if theNode(t).is76(t) {
+		tables += "-7.6"
+	}
+	datadriven.Walk(t, tables, func(t *testing.T, path string) {
 		name := newName()
 		config := bucketConfig(name, 16, "persistent") + ";warmup_backfill_task_shard_ratio=1.0;item_eviction_policy=" + path[strings.LastIndex(path, "/")+1:]
 		s := &stateTable{bucket: createConfigured(t, theNode(t), name, config)}

@@ -364,9 +364,9 @@ func TestExtendedAttributesHaveLimits(t *testing.T) {
 	}
 }
 
-// Parts of a locked document can be read by all, but changed only by who knows the lock's CAS.
+// Parts of a locked document can be read by all, but changed only with the lock's CAS. 7.6 refuses to read them too.
 func TestPartsOfALockedDocument(t *testing.T) {
-	_, p := newParts(t)
+	b, p := newParts(t)
 	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
 	locked := p.do(mcbp.OpGetLocked, "k", "", 0, 0, 0, 30)
 	require.Equal(t, mcbp.StatusSuccess, locked.Status())
@@ -376,7 +376,11 @@ func TestPartsOfALockedDocument(t *testing.T) {
 		request.CAS = cas
 		return p.request(request).Status()
 	}
-	assert.Equal(t, mcbp.StatusSuccess, ask(mcbp.OpSubdocMultiLookup, 0, 0, get))
+	read := mcbp.StatusSuccess
+	if b.node.is76(t) {
+		read = mcbp.StatusLocked
+	}
+	assert.Equal(t, read, ask(mcbp.OpSubdocMultiLookup, 0, 0, get))
 	assert.Equal(t, mcbp.StatusLocked, ask(mcbp.OpSubdocMultiMutation, 0, 0, set))
 	assert.Equal(t, mcbp.StatusLocked, ask(mcbp.OpSubdocMultiMutation, 0, 5, set))
 	assert.Equal(t, mcbp.StatusKeyExists, ask(mcbp.OpSubdocMultiMutation, mcbp.SubdocAdd, 0, set))
