@@ -37,11 +37,15 @@ var levels = []gocb.DurabilityLevel{
 // startDurableWriters starts four clients that write through the SDK, with all levels unless some are given.
 func (s *site) startDurableWriters(with ...gocb.DurabilityLevel) *durableWork {
 	s.t.Helper()
+	const late = 5 * time.Second
+	return s.writeDurably(s.connect(gocb.TimeoutsConfig{KVTimeout: late, KVDurableTimeout: late, ConnectTimeout: patience}), with...)
+}
+
+// writeDurably is startDurableWriters on an open bucket.
+func (s *site) writeDurably(bucket *gocb.Bucket, with ...gocb.DurabilityLevel) *durableWork {
 	if len(with) == 0 {
 		with = levels
 	}
-	const late = 5 * time.Second
-	bucket := s.connect(gocb.TimeoutsConfig{KVTimeout: late, KVDurableTimeout: late, ConnectTimeout: patience})
 	s.works++
 	w := &durableWork{
 		prefix:     fmt.Sprintf("durable%d", s.works),
