@@ -178,7 +178,7 @@ func TestCrashesAreReportedAlthoughTheStoreIsLost(t *testing.T) {
 	})
 }
 
-func TestTheFirstWritesToABucketAreNotLostInSilence(t *testing.T) {
+func TestTheFirstWritesToABucketAreNotLostWithoutAWarning(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 1, func(t *testing.T, c *cluster) {
 		_, err := c.manager.FlushBucket(t.Context(), "b", rebalance.DiscardDocuments())

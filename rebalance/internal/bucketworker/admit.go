@@ -9,7 +9,7 @@ import (
 )
 
 // After a restart, an engine's copies are back in the states that they have on disk: one may lack writes, and an outdated one may be active again.
-// So a command must not reach another load of the bucket than the one that its sender has judged. A repair names that load in its commands. Moves
+// So a command must only reach the load of the bucket that its sender has judged. A repair names that load in its commands. Moves
 // only use loads that admit clients, because it takes a repair to admit them.
 
 // connector returns the connection for one command, which doesn't reconnect.
@@ -18,11 +18,6 @@ type connector func(context.Context) (engineconn.KV, error)
 // named is the connector for the commands of a repair.
 func (a *worker) named(t workercmd.Token) connector {
 	return func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, a.nodes.main, t.Load) }
-}
-
-// anyLoad is the connector for commands that rely on no earlier answer.
-func anyLoad(node engineconn.KV) connector {
-	return func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, node, "") }
 }
 
 // admitted is the connector for the commands of a move.
@@ -58,7 +53,7 @@ func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
 
 // admit lets clients in.
 func (a *worker) admit(ctx, fence context.Context, r workercmd.EnableTraffic) error {
-	return tell(ctx, fence, a.named(r.Token), a.Limit(r), func(ctx context.Context, node engineconn.KV) error {
+	return sendFenced(ctx, fence, a.named(r.Token), a.Limit(r), func(ctx context.Context, node engineconn.KV) error {
 		if lost := a.first.lost.Load(); r.Load == "" && lost != nil {
 			select {
 			case <-*lost:

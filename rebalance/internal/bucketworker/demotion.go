@@ -28,9 +28,9 @@ type Demotion struct {
 const (
 	// demoteWait is how long [Pool.Demote] waits for the node by default. It is shorter than the managers' timeout for the agent.
 	demoteWait = 1500 * time.Millisecond
-	// demoteLimit is the timeout of one attempt, demotePause the time between two.
-	demoteLimit = 10 * time.Second
-	demotePause = 200 * time.Millisecond
+	// demoteTimeout is the timeout of one attempt, demoteInterval the time between two.
+	demoteTimeout  = 10 * time.Second
+	demoteInterval = 200 * time.Millisecond
 )
 
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the bucket's tree and all streams into the node's
@@ -46,7 +46,7 @@ func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wa
 	if err != nil {
 		return Demotion{}, err
 	}
-	d := &demotion{pool: p, bucket: bucket, node: node, vbs: vbs, replications: replications, over: make(chan struct{}), asked: ctx.Err}
+	d := &demotion{pool: p, bucket: bucket, node: node, vbs: vbs, replications: replications, done: make(chan struct{}), callerErr: ctx.Err}
 	spec := supervisor.Worker(demotionName(bucket, node), func() actors.Process { return d }, actors.WithName(demotionName(bucket, node)), actors.WithKind("demotion"))
 	spec.Restart = supervisor.Temporary
 	p.mu.Lock()
@@ -56,7 +56,7 @@ func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wa
 		return Demotion{}, err
 	}
 	select {
-	case <-d.over:
+	case <-d.done:
 		return Demotion{Active: d.active}, d.err
 	case <-time.After(cmp.Or(wait, demoteWait)):
 	case <-ctx.Done():
@@ -90,11 +90,11 @@ type demotion struct {
 	bucket, node string
 	vbs          []uint16
 	replications Replications
-	// asked returns an error if the caller has gone before the process starts.
-	asked func() error
+	// callerErr returns an error if the caller has gone before the process starts.
+	callerErr func() error
 
-	// over is closed at the end. The fields below are valid from then on.
-	over   chan struct{}
+	// done is closed at the end. The fields below are valid from then on.
+	done   chan struct{}
 	active []uint16
 	err    error
 }
@@ -108,7 +108,7 @@ type (
 )
 
 func (d *demotion) Init(c *actors.Context) error {
-	if err := d.asked(); err != nil {
+	if err := d.callerErr(); err != nil {
 		return err
 	}
 	d.err = context.Canceled // overwritten if an attempt completes
@@ -127,7 +127,7 @@ func (d *demotion) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case demoteDue:
 		c.Go(func(ctx context.Context) any {
-			active, err := workercmd.WithTimeout(ctx, demoteLimit, d.try)
+			active, err := workercmd.WithTimeout(ctx, demoteTimeout, d.try)
 			return demoted{active, err}
 		})
 	case demoted:
@@ -139,14 +139,14 @@ func (d *demotion) HandleInfo(c *actors.Context, msg any) error {
 			return actors.Normal
 		}
 		d.pool.Log.Debug("node_not_demoted", "bucket", d.bucket, "node", d.node, "err", m.err)
-		c.SendAfter(demotePause, demoteDue{})
+		c.SendAfter(demoteInterval, demoteDue{})
 	default:
 		return d.Base.HandleInfo(c, msg)
 	}
 	return nil
 }
 
-func (d *demotion) Terminate(*actors.Context, error) { close(d.over) }
+func (d *demotion) Terminate(*actors.Context, error) { close(d.done) }
 
 func (d *demotion) try(ctx context.Context) (stale []uint16, err error) {
 	if err := d.replications.Disconnect(ctx); err != nil {

@@ -57,7 +57,7 @@ func (s *sleeper) SetVBucket(_ context.Context, vb uint16, state mcbp.VBucketSta
 
 func (s *sleeper) Close() error { return nil }
 
-func TestANodeThatWakesUpLearnsThatItWasReplaced(t *testing.T) {
+func TestAFailedOverNodeIsDemotedWhenItRespondsAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const active, replica, dead = mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketDead
 		s := &sleeper{states: map[uint16]mcbp.VBucketState{1: active, 2: active, 3: replica}}
@@ -108,7 +108,7 @@ func (s *starting) Init(*actors.Context) error {
 }
 
 // A manager may be replaced while its request waits for others. Its successor may have added the node back when the node wakes up.
-func TestNobodyDemotesForAManagerThatIsGone(t *testing.T) {
+func TestADemotionEndsWhenItsManagerIsGone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, busy := &sleeper{states: map[uint16]mcbp.VBucketState{1: mcbp.VBucketActive}}, make(chan struct{})
 		system := actors.NewSystem(actors.Options{})

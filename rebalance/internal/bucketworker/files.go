@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/stall"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -22,8 +23,8 @@ import (
 type downloads struct {
 	// conn is not the worker's main connection: if these commands hang, the move must be able to go on with DCP.
 	conn engineconn.KV
-	// turn is a lock that is held from counting the running downloads until one more has been started.
-	turn chan struct{}
+	// starting is a lock that is held from counting the running downloads until one more has been started.
+	starting chan struct{}
 	// ended wakes the holder of that lock.
 	ended chan struct{}
 
@@ -33,11 +34,11 @@ type downloads struct {
 }
 
 func newDownloads(conn engineconn.KV) *downloads {
-	return &downloads{conn: conn, turn: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
+	return &downloads{conn: conn, starting: make(chan struct{}, 1), ended: make(chan struct{}, 1)}
 }
 
-// stallLimit is how long downloads wait behind others that receive nothing.
-const stallLimit = 10 * time.Second
+// stallTimeout is how long downloads wait behind others that receive nothing.
+const stallTimeout = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
@@ -45,7 +46,7 @@ var errStalled = errors.New("other downloads to the node make no progress; if th
 func (d *downloads) queued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.stall.Idle(received, time.Now()) >= stallLimit {
+	if d.stall.Idle(received, time.Now()) >= stallTimeout {
 		return errStalled
 	}
 	return nil
@@ -60,15 +61,21 @@ const (
 // longPoll is how long a command waits for a download before it answers anyway.
 func (a *worker) longPoll() time.Duration { return min(time.Second, a.Limits.Query/2) }
 
-// onFiles calls f with the connection for files, unless fence has ended by the time it is connected.
-func (a *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
-	err := tell(ctx, fence, anyLoad(a.nodes.files.conn), a.Limit(c), func(ctx context.Context, node engineconn.KV) error {
+// withClient calls f with the client of a connection, whichever load the engine has, unless fence has ended by the time it is connected.
+func (a *worker) withClient(ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
+	anyLoad := func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, conn, "") }
+	return sendFenced(ctx, fence, anyLoad, a.Limit(c), func(ctx context.Context, node engineconn.KV) error {
 		engine, err := node.Client(ctx)
 		if err != nil {
 			return err
 		}
 		return f(ctx, engine)
 	})
+}
+
+// onFiles is [worker.withClient] on the connection for files.
+func (a *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
+	err := a.withClient(ctx, fence, a.nodes.files.conn, c, f)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w; if the engine serves documents, its AuxIO threads may be deadlocked, and only a restart of the engine helps", err)
 	}
@@ -93,17 +100,17 @@ func (a *worker) releaseFiles(ctx, fence context.Context, r workercmd.ReleaseFil
 		if err := release(ctx, engine, r.VB); err != nil || r.MaxBytes == 0 {
 			return err
 		}
-		said := map[string]uint64{}
+		stats := map[string]uint64{}
 		for _, group := range []string{"vbucket-details", "vbucket-seqno"} {
 			err := engine.Stats(ctx, fmt.Sprint(group, " ", r.VB), func(key, value string) {
 				_, name, _ := strings.Cut(key, ":")
-				said[name], _ = strconv.ParseUint(value, 10, 64) // errors are ignored, because most statistics aren't needed
+				stats[name], _ = strconv.ParseUint(value, 10, 64) // errors are ignored, because most statistics aren't needed
 			})
 			if err != nil {
 				return err
 			}
 		}
-		return checkFile(said, r.MaxBytes)
+		return checkFile(stats, r.MaxBytes)
 	})
 }
 
@@ -150,8 +157,8 @@ func (a *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 // start starts a download as soon as the engine can take another one, unless waiting ends first.
 func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb uint16, source kv.Endpoint) (started bool, err error) {
 	select {
-	case d.turn <- struct{}{}:
-		defer func() { <-d.turn }()
+	case d.starting <- struct{}{}:
+		defer func() { <-d.starting }()
 	case <-waiting.Done():
 		return false, nil
 	}
@@ -192,9 +199,7 @@ func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 			answer.Received, err = received(ctx, engine)
 			return answer, err
 		}
-		select {
-		case <-time.After(min(max(time.Since(began)/8, shortestPoll), longestPoll)):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, min(max(time.Since(began)/8, shortestPoll), longestPoll)) {
 			return answer, context.Cause(ctx)
 		}
 	}
@@ -234,13 +239,7 @@ func (a *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) er
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(fence, func() { time.AfterFunc(loadGrace, cancel) })()
-	err = tell(ctx, fence, anyLoad(conn), a.Limit(r), func(ctx context.Context, node engineconn.KV) error {
-		engine, err := node.Client(ctx)
-		if err != nil {
-			return err
-		}
-		return engine.LoadSnapshot(ctx, r.VB)
-	})
+	err = a.withClient(ctx, fence, conn, r, func(ctx context.Context, engine *kv.Client) error { return engine.LoadSnapshot(ctx, r.VB) })
 	if err == nil {
 		a.StateSet(a.bucket, a.node, workercmd.CopyState{VB: r.VB, State: mcbp.VBucketReplica})
 	}

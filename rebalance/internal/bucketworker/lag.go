@@ -104,7 +104,7 @@ func (a *worker) connectProducers(producers map[string]*producer, streams map[ui
 		}
 	}
 	for node, p := range producers {
-		if addr, ok := wanted[node]; !ok || addr != p.addr { // an engine that the node has left behind proves nothing
+		if addr, ok := wanted[node]; !ok || addr != p.addr { // the engine at the node's old address proves nothing
 			_ = p.Close()
 			delete(producers, node)
 		}
@@ -152,6 +152,6 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		p.ready = client
 	}
 	asked = time.Now()
-	seqnos, err = p.seqnos.active(ctx, client)
-	return asked, seqnos, err
+	listed, err := p.seqnos.list(ctx, client, mcbp.VBucketActive)
+	return asked, slices.Concat(listed...), err
 }

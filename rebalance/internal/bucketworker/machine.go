@@ -55,8 +55,6 @@ func (armGrace) isEffect()           {}
 func (resetNode) isEffect()          {}
 func (nowServing) isEffect()         {}
 
-func newMachine() *machine { return &machine{} }
-
 // newest returns the highest known epoch.
 func (m *machine) newest() uint64 { return max(m.prepared, m.preparing) }
 

@@ -23,7 +23,7 @@ func changeOfAll(epoch uint64) workercmd.Change {
 }
 
 func preparedWorker(t *testing.T, epoch uint64) *machine {
-	m := newMachine()
+	m := &machine{}
 	require.Equal(t, []effect{settleReplications{epoch}, armGrace{epoch}}, m.prepare(-1, epoch))
 	require.Equal(t, []effect{nowServing{epoch}, answerCaller{ID: -1}}, m.replicationsSettled(epoch, nil))
 	return m
@@ -33,14 +33,14 @@ func stale(id int, got, current uint64) effect {
 	return answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: got, Current: current}}
 }
 
-func TestWorkerThatWasNeverPreparedRunsNoOrder(t *testing.T) {
-	m := newMachine()
+func TestAWorkerThatWasNeverPreparedRunsNoChange(t *testing.T) {
+	m := &machine{}
 	assert.Equal(t, []effect{stale(1, 0, 0)}, m.submit(1, changeOf(0, 7)))
 	assert.Equal(t, []effect{stale(2, 4, 0)}, m.submit(2, changeOf(4, 7)))
 	assert.Equal(t, []effect{stale(3, 0, 0)}, m.prepare(3, 0))
 }
 
-func TestWorkerRunsAnOrderOnlyInItsEpoch(t *testing.T) {
+func TestAWorkerRunsAChangeOnlyInItsEpoch(t *testing.T) {
 	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{stale(1, 4, 5)}, m.submit(1, changeOf(4, 7)))
 	assert.Equal(t, []effect{stale(2, 6, 5)}, m.submit(2, changeOf(6, 7)))
@@ -49,7 +49,7 @@ func TestWorkerRunsAnOrderOnlyInItsEpoch(t *testing.T) {
 	assert.Equal(t, []effect{answerCaller{ID: 5}}, m.prepare(5, 5), "the epoch is served already")
 }
 
-func TestWorkerOrdersPerVBucketOnly(t *testing.T) {
+func TestAWorkerOnlySerialisesChangesToTheSameVBucket(t *testing.T) {
 	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{runCommand{1, changeOf(5, 7)}}, m.submit(1, changeOf(5, 7)))
 	assert.Empty(t, m.submit(2, changeOf(5, 7)))
@@ -64,7 +64,7 @@ func TestWorkerOrdersPerVBucketOnly(t *testing.T) {
 	assert.Empty(t, m.ended(5))
 }
 
-func TestPrepareWaitsForWhatRunsAndRefusesWhatWaits(t *testing.T) {
+func TestPrepareWaitsForRunningCommandsAndRefusesQueuedOnes(t *testing.T) {
 	m := preparedWorker(t, 5)
 	m.submit(1, changeOf(5, 7))
 	m.submit(2, changeOf(5, 7))
@@ -106,12 +106,12 @@ func TestWorkerServesOnlyReadsWhenItsReplicationsCannotBeSettled(t *testing.T) {
 	assert.Equal(t, []effect{stale(3, 6, 0)}, m.submit(3, changeOf(6, 7)))
 }
 
-// TestWorkerFencing runs random histories and checks on each that no order of another epoch than the prepared one starts,
-// that no two orders on one vbucket overlap, that orders on a vbucket start as they came, that nothing of a lower epoch
+// TestWorkerFencing runs random histories and checks on each that no command of another epoch than the prepared one starts,
+// that no two commands on one vbucket overlap, that they start in order of arrival, that nothing of a lower epoch
 // runs once an epoch is prepared, and that every request is answered exactly once.
 func TestWorkerFencing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		h := &workerHistory{t: t, machine: newMachine(), open: map[int]bool{}, running: map[int]workercmd.Change{}}
+		h := &workerHistory{t: t, machine: &machine{}, open: map[int]bool{}, running: map[int]workercmd.Change{}}
 		for range rapid.IntRange(1, 60).Draw(t, "events") {
 			h.event()
 		}
@@ -210,7 +210,7 @@ func (h *workerHistory) perform(effects []effect) {
 	}
 }
 
-func TestWhoeverComesNextPreparesTheSameEpochAgain(t *testing.T) {
+func TestTheNextManagerMustPrepareTheSameEpochAgain(t *testing.T) {
 	m := preparedWorker(t, 5)
 	assert.Equal(t, []effect{runCommand{1, changeOf(5, 7)}}, m.submit(1, changeOf(5, 7)))
 	assert.Empty(t, m.submit(2, changeOf(5, 7)))

@@ -28,8 +28,8 @@ type Pool struct {
 	demotions map[string]bool
 	// stopping has a channel for each tree that is being stopped. It is closed when the last Stop has finished.
 	stopping map[place]chan struct{}
-	// before is the traffic of replications that have ended.
-	before uint64
+	// endedTraffic counts the bytes of replications that have ended.
+	endedTraffic uint64
 }
 
 // place is a bucket on a node.
@@ -125,7 +125,7 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 		Children: []supervisor.ChildSpec{
 			child,
 			supervisor.Worker("agent", func() actors.Process {
-				p.enter(bucket, node, handle)
+				p.register(bucket, node, handle)
 				return newProcess(options, bucket, node, handle)
 			},
 				actors.WithName(workerName(bucket, node)), actors.WithKind("agent")),
@@ -187,7 +187,7 @@ func (p *Pool) awaitStop(ctx context.Context, bucket, node string) error {
 func (p *Pool) stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	trees, id := p.System.Whereis(poolName), treeName(bucket, node)
 	err := supervisor.TerminateChild(ctx, trees, id)
-	confirmed := p.leave(bucket, node) // after the child is deleted, a new tree may have registered its replications here
+	confirmed := p.unregister(bucket, node) // after the child is deleted, a new tree may have registered its replications here
 	if err == nil || errors.Is(err, supervisor.ErrNotFound) {
 		err = supervisor.DeleteChild(ctx, trees, id)
 	}
@@ -197,24 +197,24 @@ func (p *Pool) stop(ctx context.Context, bucket, node string) (workercmd.Confirm
 	return confirmed, err
 }
 
-// enter adds the replications of a worker.
-func (p *Pool) enter(bucket, node string, r Replications) {
+// register adds the replications of a worker.
+func (p *Pool) register(bucket, node string, r Replications) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := place{bucket, node}
 	if last := p.trees[at]; last != nil && last != r {
-		p.before += last.TrafficBytes()
+		p.endedTraffic += last.TrafficBytes()
 	}
 	p.trees[at] = r
 }
 
-// leave removes the replications of a worker. Their connections may take a moment to close, but confirm nothing any more.
-func (p *Pool) leave(bucket, node string) (confirmed workercmd.Confirmed) {
+// unregister removes the replications of a worker. Their connections may take a moment to close, but confirm nothing any more.
+func (p *Pool) unregister(bucket, node string) (confirmed workercmd.Confirmed) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := place{bucket, node}
 	if last := p.trees[at]; last != nil {
-		p.before += last.TrafficBytes()
+		p.endedTraffic += last.TrafficBytes()
 		confirmed = last.Seal()
 		delete(p.trees, at)
 	}
@@ -347,7 +347,7 @@ func (p *Pool) Heard() map[string]time.Time {
 func (p *Pool) Carried() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	total := p.before
+	total := p.endedTraffic
 	for _, r := range p.trees {
 		total += r.TrafficBytes()
 	}

@@ -10,13 +10,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// process is a worker. It alone changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when. The
+// process is a worker. Nothing else changes the vbucket states and inbound streams of its bucket on its node. Its [machine] decides what may run when. The
 // work runs outside the mailbox loop, so the worker always responds. After a restart it only answers reads until it is prepared.
 type process struct {
 	actors.Base
 	worker
 
-	machine *machine
+	machine machine
 	lastID  int
 	callers map[int]actors.From
 	// fence ends when a higher epoch begins or the manager is gone. Requests that have not been sent to a node by then are dropped.
@@ -27,14 +27,12 @@ type process struct {
 // The worker's own messages.
 type (
 	commandEnded struct {
-		id    int
-		value any
-		err   error
+		id     int
+		answer workercmd.Answer
 	}
 	readEnded struct {
-		from  actors.From
-		value any
-		err   error
+		from   actors.From
+		answer workercmd.Answer
 	}
 	replicationsSettled struct {
 		epoch uint64
@@ -52,7 +50,7 @@ type (
 )
 
 func newProcess(o Options, bucket, node string, r Replications) *process {
-	return &process{worker: worker{
+	return &process{callers: map[int]actors.From{}, worker: worker{
 		Options: o, bucket: bucket, node: node, replications: r, log: o.Log.With("part", "agent", "bucket", bucket, "node", node),
 	}}
 }
@@ -69,8 +67,6 @@ func (a *process) Init(c *actors.Context) error {
 		engineconn.CloseWith(c, connection) // not before the worker's end
 	}
 	a.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
-	a.machine = newMachine()
-	a.callers = map[int]actors.From{}
 	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
 	if a.PollsProducers {
 		c.Go(func(ctx context.Context) any {
@@ -115,7 +111,7 @@ func (a *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 		c.Go(func(ctx context.Context) any {
 			stack.Grow()
 			value, err := a.read(ctx, m)
-			return readEnded{from, value, err}
+			return readEnded{from, workercmd.Answer{Value: value, Err: err}}
 		})
 	default:
 		return a.Base.HandleCall(c, from, msg)
@@ -132,10 +128,10 @@ func (a *process) remember(from actors.From) int {
 func (a *process) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case commandEnded:
-		a.answer(m.id, workercmd.Answer{Value: m.value, Err: m.err})
+		a.answer(m.id, m.answer)
 		a.perform(c, a.machine.ended(m.id))
 	case readEnded:
-		m.from.Reply(workercmd.Answer{Value: m.value, Err: m.err})
+		m.from.Reply(m.answer)
 	case replicationsSettled:
 		a.perform(c, a.machine.replicationsSettled(m.epoch, m.err))
 	case graceOver:
@@ -159,7 +155,7 @@ func (a *process) perform(c *actors.Context, effects []effect) {
 			c.Go(func(ctx context.Context) any {
 				stack.Grow()
 				value, err := a.run(ctx, fence, e.Command)
-				return commandEnded{e.ID, value, err}
+				return commandEnded{e.ID, workercmd.Answer{Value: value, Err: err}}
 			})
 		case answerCaller:
 			a.answer(e.ID, workercmd.Answer{Err: e.Err})

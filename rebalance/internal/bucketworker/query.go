@@ -3,6 +3,7 @@ package bucketworker
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -61,7 +62,7 @@ type lagFunc func(vb uint16, complete uint64) time.Duration
 func (l *lastAnswer) next(infos map[uint16]kv.VBucketInfo, status dcp.Status, lag lagFunc) workercmd.Copies {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.infos == nil || !lists.Shared(infos, l.infos) || !lagsHold(l.answer.Copies, lag) {
+	if l.infos == nil || !lists.Shared(infos, l.infos) || !lagsUnchanged(l.answer.Copies, lag) {
 		l.answer.Copies = copiesOf(infos, lag)
 	}
 	if l.infos == nil || !sameStreams(status.Links, l.links) || !maps.Equal(status.Desired, l.answer.Wanted) {
@@ -71,7 +72,7 @@ func (l *lastAnswer) next(infos map[uint16]kv.VBucketInfo, status dcp.Status, la
 	return l.answer
 }
 
-func lagsHold(copies map[uint16]workercmd.Copy, lag lagFunc) bool {
+func lagsUnchanged(copies map[uint16]workercmd.Copy, lag lagFunc) bool {
 	for vb, is := range copies {
 		if is.State == mcbp.VBucketReplica && is.Lag != lag(vb, is.Complete) {
 			return false
@@ -148,8 +149,8 @@ func (a *worker) readStates(ctx context.Context, node engineconn.KV, client *kv.
 // confirms reports whether the engine's copies still have the states and seqnos of a reading. If the engine can't list them, the full reading
 // that follows reports any error.
 func (a *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
-	now, err := a.seqnos.all(ctx, client)
-	return err == nil && now.equal(r.seqnos)
+	listed, err := a.seqnos.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
+	return err == nil && slices.Equal(listed[0], r.seqnos.active) && slices.Equal(listed[1], r.seqnos.replica)
 }
 
 // liveStreams maps each vbucket with a live stream to its producer.

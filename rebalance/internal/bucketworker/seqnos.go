@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// seqnoLister sends GET_ALL_VB_SEQNOS, the cheapest question about all copies of a bucket. It is safe for concurrent use.
+// seqnoLister sends GET_ALL_VB_SEQNOS, the cheapest query for all copies of a bucket. It is safe for concurrent use.
 type seqnoLister struct {
 	// negotiated is the client on which collections have been enabled. Without them, an engine only reports the default collection.
 	negotiated atomic.Pointer[kv.Client]
@@ -20,29 +20,7 @@ type seqnoLister struct {
 // the snapshot that it is receiving.
 type seqnos struct{ active, replica []mcbp.VBSeqno }
 
-// equal reports whether both have the same copies, in the same states and with the same seqnos.
-func (s seqnos) equal(other seqnos) bool {
-	return slices.Equal(s.active, other.active) && slices.Equal(s.replica, other.replica)
-}
-
-// all lists the active copies and the replicas in one round trip.
-func (l *seqnoLister) all(ctx context.Context, client *kv.Client) (seqnos, error) {
-	lists, err := l.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
-	if err != nil {
-		return seqnos{}, err
-	}
-	return seqnos{lists[0], lists[1]}, nil
-}
-
-// active lists the active copies.
-func (l *seqnoLister) active(ctx context.Context, client *kv.Client) ([]mcbp.VBSeqno, error) {
-	lists, err := l.list(ctx, client, mcbp.VBucketActive)
-	if err != nil {
-		return nil, err
-	}
-	return lists[0], nil
-}
-
+// list returns the seqnos of the copies in each of some states, in one round trip.
 func (l *seqnoLister) list(ctx context.Context, client *kv.Client, states ...mcbp.VBucketState) ([][]mcbp.VBSeqno, error) {
 	if l.negotiated.Load() != client {
 		if err := enableCollections(ctx, client); err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// waitingKV is a node that answers a wait for its disk when it is told to, and nothing else meanwhile.
+// waitingKV is a node that answers a wait for its disk when the test lets it, and nothing else meanwhile.
 type waitingKV struct {
 	engineconn.KV
 	asked  []uint16
@@ -33,7 +33,7 @@ func (k *waitingKV) SeqnoPersistence(ctx context.Context, vb uint16, _ uint64) e
 func (k *waitingKV) Reset() { k.resets++ }
 
 // A node that waits for its disk answers nothing else on that connection.
-func TestAWaitForTheDiskHoldsUpNoOther(t *testing.T) {
+func TestAPersistenceWaitBlocksNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		slow, quick := &waitingKV{answer: make(chan error)}, &waitingKV{answer: make(chan error)}
 		w := newPersistenceWaits([]engineconn.KV{slow, quick})
@@ -66,7 +66,7 @@ func TestAWaitForTheDiskHoldsUpNoOther(t *testing.T) {
 }
 
 // A manager whose connection has broken asks again, while the node still waits.
-func TestTheSameWaitForTheDiskIsAskedForOnce(t *testing.T) {
+func TestEqualPersistenceWaitsShareOneRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, other := &waitingKV{answer: make(chan error)}, &waitingKV{answer: make(chan error)}
 		w := newPersistenceWaits([]engineconn.KV{node, other})

@@ -124,7 +124,7 @@ func (f *Failovers) eachBucket(ctx context.Context, report *cluster.FailoverRepo
 func bucketReport(bucket string, r repair.FailoverResult) cluster.BucketFailover {
 	report := cluster.BucketFailover{
 		Name: bucket, Epoch: r.Epoch, Promoted: r.Promoted, Shortened: r.Shortened, Lost: r.Lost, Overruled: r.Overruled, HalfBuilt: r.HalfBuilt,
-		NotDurable: r.NotDurable, Losses: r.Losses, Refused: r.HeldErrors(bucket), Errs: r.Errors(),
+		NotDurable: r.NotDurable, Losses: r.Losses, Refused: r.HeldErrors(bucket), Errs: r.Problems,
 	}
 	for vb, err := range report.Refused {
 		if report.Reasons == nil {

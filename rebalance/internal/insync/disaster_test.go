@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestAfterADisasterOnlyLossesAreBelieved(t *testing.T) {
+func TestAfterADisasterOnlyTheRecordedLossesAreTrusted(t *testing.T) {
 	now := time.Date(2026, 12, 28, 0, 0, 0, 0, time.UTC)
 	doc := store.BucketDoc{UUID: "u", Map: vbmap.Map{{"A", "B", "C"}}}
 	tracker, err := Load(doc, []byte(`{"uuid":"u","gaps":[{"node":"C","fenced":true,"vbuckets":[[0,0]]}],
@@ -45,12 +45,12 @@ func TestAVBucketIsOnlyReportedAsEmptiedOnceItIsRecreated(t *testing.T) {
 func TestAnEmptiedVBucketIsReportedUntilItIsAcknowledged(t *testing.T) {
 	now, tracker, chains := time.Unix(1e9, 0), New(), vbmap.Map{{"A"}, {"A"}}
 	tracker.Lose(cluster.PossibleLoss{Since: cluster.Unwatched, Found: now, Emptied: true}, 0)
-	for range 2 * keptLosses {
+	for range 2 * maxLosses {
 		now = now.Add(time.Minute)
 		tracker.Lose(cluster.PossibleLoss{Since: now, Found: now}, 1)
 	}
-	assert.Len(t, tracker.reported(now, chains), keptLosses)
-	losses := tracker.reported(now.Add(2*lossKeptFor), chains)
+	assert.Len(t, tracker.reported(now, chains), maxLosses)
+	losses := tracker.reported(now.Add(2*lossRetention), chains)
 	require.Len(t, losses, 1)
 	assert.True(t, losses[0].Emptied)
 }

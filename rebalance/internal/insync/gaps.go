@@ -122,8 +122,8 @@ func (p *poll) fed(c member) bool {
 	return p.serves(c.VB, c.active) && p.follows(c.VB, c.Node, c.active)
 }
 
-// noteEvery is how often the time of the last poll is stored, so that the next manager knows until when the copies were watched.
-const noteEvery = time.Minute
+// storeInterval is how often the time of the last poll is stored, so that the next manager knows until when the copies were watched.
+const storeInterval = time.Minute
 
 // Observe evaluates a poll that was made while nothing else changed the bucket.
 func (t *Tracker) Observe(in Poll) {
@@ -147,7 +147,7 @@ func (t *Tracker) Observe(in Poll) {
 		}
 	}
 	t.pruneUnadmitted(p)
-	t.listen(p)
+	t.noteSignsOfLife(p)
 	defer t.takeSnapshots(p)
 	if !t.track(p) {
 		return
@@ -158,8 +158,8 @@ func (t *Tracker) Observe(in Poll) {
 		unsaved = t.judge(p)
 		t.observed = t.keepIf(settled && len(unsaved) == 0, p)
 	}
-	t.flushed(p, unsaved)
-	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.dirty || p.At.Sub(t.noted) >= noteEvery {
+	t.advanceSavedUntil(p, unsaved)
+	if t.noteSilence(p) || !maps.Equal(p.before, t.gaps) || t.dirty || p.At.Sub(t.noted) >= storeInterval {
 		t.noted, t.dirty = p.At, true
 	}
 }
@@ -195,24 +195,24 @@ func (t *Tracker) judge(p *poll) disks {
 // track starts tracking once clients may have written to the bucket: a copy has documents, all actives serve clients, or a crash may have left no
 // trace of their writes. It returns t.tracking.
 func (t *Tracker) track(p *poll) bool {
-	if t.tracking && !t.amnesia {
+	if t.tracking && !t.recordLost {
 		return true
 	}
 	served := true
 	for i, chain := range p.Map {
 		vb := uint16(i)
 		served = served && p.serves(vb, chain.Active())
-		if t.amnesia && p.serves(vb, chain.Active()) { // any loss was accepted before it admitted clients
+		if t.recordLost && p.serves(vb, chain.Active()) { // any loss was accepted before it admitted clients
 			t.closeGap(Key{vb, chain.Active()})
 		}
 	}
-	switch t.amnesia = false; {
+	switch t.recordLost = false; {
 	case t.tracking:
 	case served || p.suspect || p.hasDocuments():
 		t.tracking, t.dirty = true, true
 	case all(p.Map.Nodes(), p.answered): // a silent node may have documents
 		for name := range p.Answers {
-			t.savedUntil[name], t.node(name).flush = p.At, flush{began: p.At}
+			t.savedUntil[name], t.node(name).persisting = p.At, persistGoal{began: p.At}
 		}
 	}
 	return t.tracking

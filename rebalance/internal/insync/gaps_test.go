@@ -23,9 +23,9 @@ import (
 // TestGaps runs the stories in testdata/gaps, each about one vbucket. The commands:
 //
 //	bucket map=(A, B)                a new story, with this chain
-//	look NODE=(COPY)...             what the nodes answer; a minute passes between two looks, with 100 changes
-//	look soon NODE=(COPY)...        the same, only a second later
-//	look NODE=(heard)               it does not answer, but others still hear it
+//	poll NODE=(COPY)...             what the nodes answer; a minute passes between two polls, with 100 changes
+//	poll soon NODE=(COPY)...        the same, only a second later
+//	poll NODE=(heard)               it does not answer, but others still hear it
 //	choose [map=(A, B)]             the repair decides on this chain, or on the old one
 //	gone A                           A sends its last byte
 //	serving A                        a failover is checked, and A is not known to be gone
@@ -36,11 +36,11 @@ import (
 //	lose A                          what a failover of A would say
 //	dismiss A C=100                 A is failed over; C does not answer, and has confirmed 100 at most
 //	restart [after=60]              the next manager reads what this one has stored, some minutes later
-//	wait 60                         nobody looks for some minutes
+//	wait 60                         nobody polls for some minutes
 //	damage                          it cannot read that
 //
 // A copy is a state and the high seqno, and any of these: "from B", its live stream; "disk 90", how far it has been written to the disk, if
-// not all of it; "shut", its node lets no clients in; "uuid 2"; "counts A B", its topology;
+// not all of it; "refusing", its node lets no clients in; "uuid 2"; "counts A B", its topology;
 // "heard A 30", the minutes since its node last heard A; "silent A 9s", the
 // same more exactly; "lag 3s", its agent knows that it has all that its active had 3 s ago;
 // "newest now", its node says that its newest change was made just now, although the seqno is older.
@@ -57,7 +57,7 @@ func TestGaps(t *testing.T) {
 		case "bucket":
 			g, chain, now = New(), newChain(d.CmdArgs[0].Vals), time.Time{}
 			return ""
-		case "look":
+		case "poll":
 			if d.HasArg("soon") {
 				now, d.CmdArgs = now.Add(time.Second), d.CmdArgs[1:]
 			} else {
@@ -169,7 +169,7 @@ func newAnswer(t *testing.T, words []string) workercmd.Copies {
 			require.NoError(t, err)
 		case "counts":
 			is.Topology = [][]string{strings.Fields(value)}
-		case "shut":
+		case "refusing":
 			answer.Admits = false
 		case "newest":
 		case "heard":
@@ -203,7 +203,7 @@ func minutes(t *testing.T, word string) time.Duration {
 }
 
 func tellGaps(g *Tracker, chain vbmap.Chain) string {
-	var told strings.Builder
+	var text strings.Builder
 	for _, node := range chain.Members() {
 		if gap, ok := g.gaps[Key{0, node}]; ok {
 			what := "may lack changes"
@@ -213,16 +213,16 @@ func tellGaps(g *Tracker, chain vbmap.Chain) string {
 			if gap.Excluded {
 				what = "is excluded, and " + what
 			}
-			fmt.Fprintf(&told, "%s %s %s\n", node, what, sinceMinute(gap.Since))
+			fmt.Fprintf(&text, "%s %s %s\n", node, what, sinceMinute(gap.Since))
 		}
 	}
 	for _, loss := range g.losses {
-		fmt.Fprintf(&told, "lost: %s\n", lostChanges(loss.Since))
+		fmt.Fprintf(&text, "lost: %s\n", lostChanges(loss.Since))
 	}
-	if told.Len() == 0 {
+	if text.Len() == 0 {
 		return "in sync\n"
 	}
-	return told.String()
+	return text.String()
 }
 
 func lostChanges(since time.Time) string {
@@ -243,7 +243,7 @@ func sinceMinute(at time.Time) string {
 func TestNodesThatWereStoppedProperlyHaveForgottenNothing(t *testing.T) {
 	chains := vbmap.Map{{"A", "B"}, {"B", "A"}}
 	answers := map[string]workercmd.Copies{}
-	look := func(admits bool) {
+	observe := func(admits bool) {
 		for i, node := range []string{"A", "B"} {
 			is := workercmd.Copies{Admits: admits, Copies: map[uint16]workercmd.Copy{
 				uint16(i):     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
@@ -256,9 +256,9 @@ func TestNodesThatWereStoppedProperlyHaveForgottenNothing(t *testing.T) {
 		}
 	}
 	g := New()
-	look(true)
+	observe(true)
 	g.Observe(Poll{Map: chains, Answers: answers})
-	look(false)
+	observe(false)
 	g.Observe(Poll{Map: chains, Answers: answers})
 	require.Empty(t, g.gaps)
 }

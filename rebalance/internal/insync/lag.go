@@ -19,9 +19,9 @@ const (
 	WatchInterval = 2 * time.Second
 	// maxLag is how far a replica may be behind an active that serves clients. It is more than the time between two NOOPs on a working link.
 	maxLag = 3 * time.Second
-	// proofLasts is the maximum age of the proof when an active is lost. It allows for one snapshot that the replica had not reached yet. The time of
+	// maxProofAge is the maximum age of the proof when an active is lost. It allows for one snapshot that the replica had not reached yet. The time of
 	// the loss is only known to the second, so a failover may lose the plain writes of the last 5 s.
-	proofLasts = 2 * WatchInterval
+	maxProofAge = 2 * WatchInterval
 	// snapshotSpacing bounds the number of snapshots when polls follow each other closely.
 	snapshotSpacing = 500 * time.Millisecond
 )
@@ -48,7 +48,7 @@ func (t *Tracker) latest(name string) snapshot {
 	return snapshot{}
 }
 
-// takeSnapshots adds a snapshot for each node that serves clients. It keeps those within [proofLasts], and one older one.
+// takeSnapshots adds a snapshot for each node that serves clients. It keeps those within [maxProofAge], and one older one.
 func (t *Tracker) takeSnapshots(p *poll) {
 	for name, answer := range p.Answers {
 		if !answer.Admits || p.At.Before(t.latest(name).at) {
@@ -58,7 +58,7 @@ func (t *Tracker) takeSnapshots(p *poll) {
 		if n := len(kept); n > 1 && kept[n-1].at.Sub(kept[n-2].at) < snapshotSpacing {
 			kept = kept[:n-1]
 		}
-		for len(kept) > 1 && p.At.Sub(kept[1].at) > proofLasts {
+		for len(kept) > 1 && p.At.Sub(kept[1].at) > maxProofAge {
 			kept = kept[1:]
 		}
 		t.node(name).snapshots = append(slices.Clip(kept), snapshot{p.At, answer.Copies})
@@ -72,7 +72,7 @@ func (t *Tracker) Admitted(name string, now time.Time) {
 
 // LastHeard records when a node last sent something before it went down. The time may be zero.
 func (t *Tracker) LastHeard(name string, at time.Time) {
-	if n := t.node(name); !t.shut(name) {
+	if n := t.node(name); !t.neverAdmitted(name) {
 		n.serving = later(n.serving, at)
 	}
 }
@@ -84,8 +84,8 @@ func (t *Tracker) MayServe(name string, now time.Time) {
 	}
 }
 
-// listen records the signs of life in a poll.
-func (t *Tracker) listen(p *poll) {
+// noteSignsOfLife records which nodes serve clients, and when each was last heard by its replicas.
+func (t *Tracker) noteSignsOfLife(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits {
 			t.node(name).serving = later(t.node(name).serving, p.At)
@@ -145,7 +145,7 @@ func (t *Tracker) lagging(p *poll, c member) bool {
 		return false // it has lost nothing in the restart
 	}
 	lost, judged := t.lostAt(p.At, c)
-	return !judged && lost.Sub(t.provedUntil(p, c)) > proofLasts
+	return !judged && lost.Sub(t.provedUntil(p, c)) > maxProofAge
 }
 
 // provedUntil returns the latest time up to which a replica is known to have every change of its active.

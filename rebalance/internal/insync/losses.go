@@ -198,11 +198,11 @@ func AddLoss(losses []cluster.PossibleLoss, like cluster.PossibleLoss, vb uint16
 	return losses
 }
 
-// The history keeps this many losses, for this long. Emptied vbuckets go last and never expire, because their backups are kept until the
+// These constants bound the history. Losses of emptied vbuckets are dropped last and never expire, because their backups are kept until the
 // loss is acknowledged.
 const (
-	keptLosses  = 16
-	lossKeptFor = 7 * 24 * time.Hour
+	maxLosses     = 16
+	lossRetention = 7 * 24 * time.Hour
 )
 
 // Lose adds a vbucket's loss to the history, replacing the vbucket's earlier losses that the new one covers.
@@ -212,9 +212,9 @@ func (t *Tracker) Lose(loss cluster.PossibleLoss, vb uint16) {
 			t.losses[i].VBuckets = slices.DeleteFunc(before.VBuckets, func(known uint16) bool { return known == vb })
 		}
 	}
-	t.losses = current(AddLoss(t.losses, loss, vb), loss.Found)
-	if t.tracking, t.dirty = true, true; len(t.losses) > keptLosses {
-		oldest := max(0, slices.IndexFunc(t.losses[:keptLosses], func(l cluster.PossibleLoss) bool { return !l.Emptied }))
+	t.losses = unexpired(AddLoss(t.losses, loss, vb), loss.Found)
+	if t.tracking, t.dirty = true, true; len(t.losses) > maxLosses {
+		oldest := max(0, slices.IndexFunc(t.losses[:maxLosses], func(l cluster.PossibleLoss) bool { return !l.Emptied }))
 		t.losses = slices.Delete(t.losses, oldest, oldest+1)
 	}
 }
@@ -250,12 +250,13 @@ func (t *Tracker) reported(now time.Time, chains vbmap.Map) []cluster.PossibleLo
 			return loss.Emptied && int(vb) < len(chains) && chains[vb].Active() == vbmap.Undefined
 		})
 	}
-	return current(losses, now)
+	return unexpired(losses, now)
 }
 
-func current(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {
+// unexpired drops the losses that have expired, or that list no vbuckets.
+func unexpired(losses []cluster.PossibleLoss, now time.Time) []cluster.PossibleLoss {
 	return slices.DeleteFunc(losses, func(l cluster.PossibleLoss) bool {
-		return len(l.VBuckets) == 0 || !l.Emptied && now.Sub(l.Found) > lossKeptFor
+		return len(l.VBuckets) == 0 || !l.Emptied && now.Sub(l.Found) > lossRetention
 	})
 }
 

@@ -84,13 +84,13 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 }
 
 func grouped(gaps map[Key]Gap) (groups []group) {
-	type likeness struct {
+	type groupKey struct {
 		node string
 		Gap
 	}
-	index := map[likeness]int{}
+	index := map[groupKey]int{}
 	for _, key := range slices.SortedFunc(maps.Keys(gaps), func(a, b Key) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.VB, b.VB)) }) {
-		like := likeness{key.Node, gaps[key]}
+		like := groupKey{key.Node, gaps[key]}
 		if _, known := index[like]; !known {
 			index[like], groups = len(groups), append(groups, group{Node: key.Node, Since: like.Since, Forgot: like.Forgot, Excluded: like.Excluded})
 		}
@@ -125,7 +125,7 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 	}
 	var r record
 	if err := json.Unmarshal(value, &r); err != nil || r.UUID == "" {
-		t.tracking, t.amnesia = true, true
+		t.tracking, t.recordLost = true, true
 		for vb, chain := range doc.Map {
 			for _, node := range chain.Members() {
 				t.gaps[Key{uint16(vb), node}] = Gap{Forgot: true}

@@ -14,7 +14,7 @@ import (
 )
 
 // Managers wrote these records in epoch 7, half a minute after n0 was killed. Don't adapt them to a change: clusters have such records.
-func TestOnlyThisReleaseCanProveThatACopyIsOut(t *testing.T) {
+func TestAnExclusionByAnOlderReleaseProvesNothing(t *testing.T) {
 	full, short := vbmap.Chain{"n2", "n1", "n0"}, vbmap.Chain{"n2", "n1", vbmap.Undefined}
 	for name, c := range map[string]struct {
 		record string

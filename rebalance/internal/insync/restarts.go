@@ -25,7 +25,7 @@ type load struct {
 }
 
 // trace sums up a node's copies. After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean stop. The sums
-// of seqnos prove nothing: they can only give away that the engine was then given older files.
+// of seqnos prove nothing: they can only reveal that the engine was then given older files.
 type trace struct {
 	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and OnDisk that of all persisted seqnos.
 	Branches uint64 `json:"branches"`
@@ -96,13 +96,13 @@ const (
 	unchanged
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
-	// stillShut is the fallback for a load without an ID that has refused clients since the last poll. It may have been killed again. But its actives
+	// stillRefusing is the fallback for a load without an ID that has refused clients since the last poll. It may have been killed again. But its actives
 	// have acknowledged nothing meanwhile, so only its replicas may have forgotten something.
-	stillShut
+	stillRefusing
 )
 
-// sameLoad reports whether an answer is from the load that was judged last. If one of them has no ID, all that shows is whether the node admits
-// clients: then some manager has judged it.
+// sameLoad reports whether an answer is from the load that was judged last. If one of them has no ID, the only evidence is whether the node admits
+// clients: if it does, some manager has judged the load.
 func (t *Tracker) sameLoad(name string, answer workercmd.Copies) bool {
 	if was := t.loads[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
@@ -110,8 +110,11 @@ func (t *Tracker) sameLoad(name string, answer workercmd.Copies) bool {
 	return answer.Admits
 }
 
-// shut reports whether a node's last known load has never let clients in.
-func (t *Tracker) shut(name string) bool { is, known := t.loads[name]; return known && !is.Admitted }
+// neverAdmitted reports whether a node's last known load has never let clients in.
+func (t *Tracker) neverAdmitted(name string) bool {
+	is, known := t.loads[name]
+	return known && !is.Admitted
+}
 
 // restarted finds out whether and how a node's engine was restarted, and records its load and trace.
 func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
@@ -122,11 +125,11 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	case was.Addr != "" && is.Addr != was.Addr:
 		found = killed
 	case noLess && is.Branches != 0 && is.Branches == was.Branches && !t.hasOlderFiles(name, answer):
-		if found = clean; loaded.Written == was.Started && !t.shut(name) {
+		if found = clean; loaded.Written == was.Started && !t.neverAdmitted(name) {
 			found = unchanged
 		}
-	case noLess && answer.Load == "" && t.shut(name):
-		found = stillShut
+	case noLess && answer.Load == "" && t.neverAdmitted(name):
+		found = stillRefusing
 	default:
 		found = killed
 	}
@@ -141,7 +144,7 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	return found
 }
 
-// Admitting must be called before a node is told to let clients in.
+// Admitting must be called before a node is ordered to admit clients.
 func (t *Tracker) Admitting(name string) {
 	t.dirty = t.dirty || !t.loads[name].Admitted
 	t.loads[name] = load{ID: t.loads[name].ID, Admitted: true}
@@ -154,7 +157,7 @@ func (t *Tracker) Emptied(name string) { t.loads[name], t.dirty = load{Emptied: 
 func (p *poll) forgot(key Key, chain vbmap.Chain) bool {
 	damaged := func(node string) bool {
 		state, restart := p.copy(key.VB, node).State, p.restarts[node] // the state of a silent node's copy is "missing"
-		return state == mcbp.VBucketMissing || restart == killed || restart == stillShut && state != mcbp.VBucketActive
+		return state == mcbp.VBucketMissing || restart == killed || restart == stillRefusing && state != mcbp.VBucketActive
 	}
 	if p.restarts[key.Node] != unchanged || len(chain) == 1 {
 		return damaged(key.Node)
@@ -176,13 +179,13 @@ func (p *poll) successorForgot(c member) bool {
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 	is, was, n := traceOf(answer), t.traces[name], t.node(name)
 	answer = asLoaded(answer)
-	if t.shut(name) { // the janitor may have demoted its actives since
+	if t.neverAdmitted(name) { // the janitor may have demoted its actives since
 		return is.Seqnos < was.OnDisk
-	} else if !n.lastOpen.Admits {
+	} else if !n.lastAdmitting.Admits {
 		return is.Written < was.Saved || is.Seqnos < was.OnDisk
 	}
 	for vb, is := range answer.Copies {
-		if is.HighSeqno < n.lastOpen.Copies[vb].Persisted {
+		if is.HighSeqno < n.lastAdmitting.Copies[vb].Persisted {
 			return true
 		}
 	}
@@ -198,7 +201,7 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 			continue
 		}
 		n, sample := t.node(name), t.traces[name].Sample
-		if t.hasOlderFiles(name, answer) || !t.shut(name) && !n.lastOpen.Admits && len(answer.Copies) > 0 {
+		if t.hasOlderFiles(name, answer) || !t.neverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0 {
 			aged = append(aged, name)
 		}
 		if is, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != is.UUID {
@@ -214,13 +217,13 @@ const diskLag = 10 * time.Second
 // backdate moves a node's in-sync time back to newest, the time of the newest change in its files. After a restart, engine 8.0 may report its start
 // time instead, so older files that claim a recent change are treated as being of unknown age.
 func (t *Tracker) backdate(name string, newest time.Time, answer workercmd.Copies) {
-	if newest.After(t.node(name).flush.began) && t.hasOlderFiles(name, answer) {
+	if newest.After(t.node(name).persisting.began) && t.hasOlderFiles(name, answer) {
 		newest = time.Time{}
 	} else if !newest.IsZero() {
 		newest = newest.UTC().Add(-diskLag)
 	}
 	if newest.Before(t.inSyncUntil(name)) {
-		t.savedUntil[name], t.node(name).flush = newest, flush{}
+		t.savedUntil[name], t.node(name).persisting = newest, persistGoal{}
 	}
 }
 
@@ -232,8 +235,8 @@ func (t *Tracker) inSyncUntil(name string) time.Time {
 	return t.noted
 }
 
-// flush has the seqnos that a node must persist to have every change on disk that was acknowledged before began.
-type flush struct {
+// persistGoal has the seqnos that a node must persist to have every change on disk that was acknowledged before began.
+type persistGoal struct {
 	began  time.Time
 	seqnos map[uint16]uint64
 }
@@ -242,7 +245,7 @@ type flush struct {
 type disks map[string]*disk
 
 type disk struct {
-	// unsaved are the seqnos for the next flush. late means that the last flush isn't complete.
+	// unsaved are the seqnos for the next [persistGoal]. late means that the last one has not been reached.
 	unsaved map[uint16]uint64
 	late    bool
 	// reopens has the start times of gaps that have just been closed, but only in memory.
@@ -264,7 +267,7 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 		disks[c.Node] = &disk{unsaved: map[uint16]uint64{}}
 	}
 	d := disks[c.Node]
-	d.late = d.late || orphaned || saved < min(wanted, t.node(c.Node).flush.seqnos[c.VB])
+	d.late = d.late || orphaned || saved < min(wanted, t.node(c.Node).persisting.seqnos[c.VB])
 	if saved < wanted {
 		d.unsaved[c.VB] = wanted
 		if gap, had := p.before[c.Key]; had {
@@ -273,21 +276,21 @@ func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	}
 }
 
-// flushed advances the time up to which the nodes that serve clients have everything on disk.
-func (t *Tracker) flushed(p *poll, disks disks) {
+// advanceSavedUntil advances the time up to which the nodes that serve clients have everything on disk.
+func (t *Tracker) advanceSavedUntil(p *poll, disks disks) {
 	for name, answer := range p.Answers {
 		if !answer.Admits {
 			continue
 		}
 		n := t.node(name)
-		n.lastOpen = answer
+		n.lastAdmitting = answer
 		switch d := disks[name]; {
 		case d == nil:
-			t.savedUntil[name], n.flush = p.At, flush{began: p.At}
+			t.savedUntil[name], n.persisting = p.At, persistGoal{began: p.At}
 		case len(d.reopens) > 0:
-			t.savedUntil[name], n.flush = earlier(t.inSyncUntil(name), slices.MinFunc(d.reopens, time.Time.Compare)), flush{p.At, d.unsaved}
+			t.savedUntil[name], n.persisting = earlier(t.inSyncUntil(name), slices.MinFunc(d.reopens, time.Time.Compare)), persistGoal{p.At, d.unsaved}
 		case !d.late:
-			t.savedUntil[name], n.flush = later(t.inSyncUntil(name), n.flush.began), flush{p.At, d.unsaved}
+			t.savedUntil[name], n.persisting = later(t.inSyncUntil(name), n.persisting.began), persistGoal{p.At, d.unsaved}
 		}
 	}
 }

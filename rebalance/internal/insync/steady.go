@@ -19,9 +19,9 @@ func (p *Poll) Repeats(earlier *Poll) bool {
 // Keep returns a copy for [Poll.Repeats], which later changes of the map or the set of answers don't affect.
 func (p *Poll) Keep() *Poll { return &Poll{Map: p.Map.Clone(), Answers: maps.Clone(p.Answers)} }
 
-// timeless reports whether the verdict on the nodes that have answered is independent of the time of the poll. That is so if they serve clients,
+// timeIndependent reports whether the verdict on the nodes that have answered is independent of the time of the poll. That is so if they serve clients,
 // no proof is pending, and all their snapshots equal the answers, including one that is old enough to show a lag.
-func (t *Tracker) timeless(p *poll) bool {
+func (t *Tracker) timeIndependent(p *poll) bool {
 	for name, answer := range p.Answers {
 		snapshots := t.node(name).snapshots
 		differs := func(s snapshot) bool { return !lists.Shared(s.copies, answer.Copies) }
@@ -33,11 +33,11 @@ func (t *Tracker) timeless(p *poll) bool {
 }
 
 // steady reports whether judging a poll would again find nothing to do. last is the result of [Tracker.keepIf].
-func (t *Tracker) steady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeless(p) }
+func (t *Tracker) steady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
 // keepIf returns the poll for [Tracker.steady] if judging it has found nothing to do, and otherwise nil.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
-	if uneventful && t.timeless(p) && all(p.Map.Nodes(), p.answered) {
+	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.answered) {
 		return p.Keep()
 	}
 	return nil

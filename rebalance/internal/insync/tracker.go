@@ -62,17 +62,17 @@ type evidence struct {
 
 	// handover is when the previous manager last stored the facts.
 	handover time.Time
-	// amnesia means that the stored facts were unreadable, and that there has been no poll since.
-	amnesia bool
-	watched watched
+	// recordLost means that the stored facts were unreadable, and that there has been no poll since.
+	recordLost bool
+	watched    watched
 	// observed is the last poll in which [Tracker.Observe] found nothing to do: see steady.go.
 	observed *Poll
 }
 
 // node is the evidence about one node.
 type node struct {
-	// lastOpen is the node's last answer while it admitted clients.
-	lastOpen workercmd.Copies
+	// lastAdmitting is the node's last answer while it admitted clients.
+	lastAdmitting workercmd.Copies
 	// refused is the last time at which it was found to refuse clients, outside of a poll.
 	refused time.Time
 	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.
@@ -82,8 +82,8 @@ type node struct {
 	// storedUntil is its entry in savedUntil as the previous manager left it.
 	storedUntil time.Time
 	// snapshots has its copies at the last polls, oldest first. The slice is never changed in place.
-	snapshots []snapshot
-	flush     flush
+	snapshots  []snapshot
+	persisting persistGoal
 	// confirmed has the seqnos that its agent has reported since the node last answered. They are kept because an agent reports them only once.
 	confirmed workercmd.Confirmed
 }

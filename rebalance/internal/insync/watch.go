@@ -28,9 +28,9 @@ type watched struct {
 }
 
 type watchedActive struct {
-	// state is "missing" if the node refuses clients. shut is then the time of the poll.
-	state mcbp.VBucketState
-	shut  time.Time
+	// state is "missing" if the node refuses clients. refusedAt is then the time of the poll.
+	state     mcbp.VBucketState
+	refusedAt time.Time
 	// prepared is the copy's prepared seqno when it was first seen active. Only a higher seqno is sure to belong to a durable write.
 	prepared uint64
 	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
@@ -45,7 +45,7 @@ type watchedActive struct {
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
 	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.answered(node) })
-	t.listen(p)
+	t.noteSignsOfLife(p)
 	defer t.takeSnapshots(p)
 	if stale || !t.tracking && !p.hasDocuments() {
 		return
@@ -84,7 +84,7 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
 	is, was := p.copy(key.VB, key.Node), t.watched.actives[key]
 	if !p.Answers[key.Node].Admits {
-		return watchedActive{state: mcbp.VBucketMissing, shut: p.At}
+		return watchedActive{state: mcbp.VBucketMissing, refusedAt: p.At}
 	}
 	if is.State != mcbp.VBucketActive || was.state != mcbp.VBucketActive {
 		return watchedActive{state: is.State, prepared: is.HighPrepared}
@@ -116,7 +116,7 @@ func (t *Tracker) watchReplica(p *poll, c member) {
 	case keepsUp && t.reached(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
 		if is, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); is.Persisted < is.Complete { // a crash would reopen the gap
-			t.savedUntil[c.Node], t.node(c.Node).flush = until, flush{began: until}
+			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
 		return
 	}
@@ -143,7 +143,7 @@ func (t *Tracker) Served(key Key) bool {
 func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 	seqnos := map[string]uint64{}
 	for _, node := range chain.Members() {
-		if is, seen := t.node(node).lastOpen.Copies[vb]; seen {
+		if is, seen := t.node(node).lastAdmitting.Copies[vb]; seen {
 			seqnos[node] = is.HighSeqno
 		}
 	}
@@ -161,7 +161,7 @@ type Safety struct {
 	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the copy in active state. NotDurable counts the other
 	// vbuckets whose active node is up, but that can't take durable writes.
 	Dead, NotDurable int
-	// Lagging has, for each producer, the first stream whose replica has been behind for [lagsLong] or whose link seems slow.
+	// Lagging has, for each producer, the first stream whose replica has been behind for [longLag] or whose link seems slow.
 	Lagging []vbmap.Stream
 	// Unpolled are the nodes that are up, but have missed the last poll.
 	Unpolled []string
@@ -173,8 +173,8 @@ func (s *Safety) addLagging(stream vbmap.Stream) {
 	}
 }
 
-// lagsLong is how long a replica must be behind before its link is suspected.
-const lagsLong = 20 * time.Second
+// longLag is how long a replica must be behind before its link is suspected.
+const longLag = 20 * time.Second
 
 // Safety summarises the last polls. It ignores replicas that are down, and vbuckets whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
@@ -207,7 +207,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		high := t.latest(active).copies[vb].HighSeqno
 		for _, node := range replicas {
 			gap, behind := gaps[node]
-			if len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= lagsLong {
+			if len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= longLag {
 				s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}
 			if is, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet
@@ -225,8 +225,8 @@ func (t *Tracker) dead(key Key) bool {
 	switch state := latest.copies[key.VB].State; {
 	case t.refuses(key.Node):
 		return true
-	case !watched.shut.IsZero():
-		return latest.at.Before(watched.shut)
+	case !watched.refusedAt.IsZero():
+		return latest.at.Before(watched.refusedAt)
 	case latest.copies == nil:
 		return false
 	case state == mcbp.VBucketDead: // it must have been seen twice, because a takeover may have been under way

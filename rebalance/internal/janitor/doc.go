@@ -2,8 +2,9 @@
 // buckets, and takes over the members' standalone buckets. Package repair decides which copy of a vbucket becomes active.
 //
 // The janitor runs every 5 s, after a lost connection, and after a rebalance that failed or was stopped. A periodic run checks all buckets at
-// once. Repairs take turns, but wait at most a second for the one before, so that a hung link doesn't keep clients out of other buckets. A replication
-// that hasn't connected within 3 s, or 13 s if the run was requested by a command, is reported, and keeps trying in the background.
+// once. Repairs start one after the other, but wait at most a second for the previous one, so that a hung link doesn't keep clients out of other
+// buckets. A replication that hasn't connected within 3 s, or 13 s if the run was requested by a command, is reported, and keeps trying in
+// the background.
 //
 // # Rules
 //
@@ -14,7 +15,7 @@
 //   - On the first node of the fast-forward chain: that chain, if its replicas exist.
 //   - On another node of the chain: that node, and the nodes after it.
 //   - On a node outside both chains: only that node.
-//   - On several nodes: the copy that has all writes of the others stays active. Without one, the vbucket has a conflict and is left alone.
+//   - On several nodes: the copy that has all writes of the others stays active. Without one, the vbucket has a conflict and is not changed.
 //   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no node has any data, the vbucket is lost.
 //
 // If an active comes back with less data than its replicas, the copy with the most data becomes active. If the old active has also changed

@@ -33,7 +33,7 @@ type Parts struct {
 	Store   store.Store
 	// DivergedFolder is as in [cluster.Config].
 	DivergedFolder string
-	// TotalSave means that the user has set Limits.Apply, which then limits a whole save of diverged changes.
+	// TotalSave means that the user has set Limits.Apply, which is then the timeout for a whole save of diverged changes.
 	TotalSave bool
 
 	Age     *nodes.StoreAge
@@ -59,14 +59,14 @@ type Parts struct {
 // Janitor makes the copies and streams of buckets match their maps again, if that loses no data.
 type Janitor struct {
 	*Parts
-	Repairer   *repair.Repairer
+	*repair.Repairer
 	Standalone *standaloneBuckets
 	runs       atomic.Int64
 }
 
 // New returns a janitor. Its process must be started separately.
 func New(parts *Parts) *Janitor {
-	j := &Janitor{Parts: parts, Standalone: &standaloneBuckets{Parts: parts}}
+	j := &Janitor{Parts: parts, Standalone: &standaloneBuckets{Parts: parts, logged: map[string]string{}}}
 	j.Repairer = repair.New(repair.Env{
 		Workers: repairWorkers{parts}, Maps: repairMaps{parts.Buckets, parts}, Saver: saver{parts},
 		Limits: repair.Limits{Prepare: parts.Limits.Prepare, Query: parts.Limits.Query, Apply: parts.Limits.Apply}, Log: parts.Log,
@@ -82,24 +82,9 @@ func (j *Janitor) Run(ctx context.Context, request Request) (cluster.JanitorRepo
 	return actors.Call[cluster.JanitorReport](ctx, j.System.Whereis(Name), request)
 }
 
-// Claim claims a bucket for the epoch of a rebalance.
-func (j *Janitor) Claim(ctx context.Context, bucket string, epoch uint64) error {
-	return j.Repairer.Claim(ctx, bucket, epoch)
-}
-
-// Recreating records that a rebalance is about to recreate a bucket's lost vbuckets, if it has any.
-func (j *Janitor) Recreating(ctx context.Context, doc store.BucketDoc) error {
-	return j.Repairer.Recreating(ctx, doc)
-}
-
-// Moved records that a move has brought the copies in a vbucket's new chain up to date.
-func (j *Janitor) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
-	return j.Repairer.Moved(ctx, bucket, vb, chain)
-}
-
 // Process returns the process, which does one run at a time.
 func (j *Janitor) Process() actors.Process {
-	return &process{Janitor: j, log: j.Log.With("part", "janitor"), hurry: func() {}}
+	return &process{Janitor: j, log: j.Log.With("part", "janitor"), skipWait: func() {}}
 }
 
 type process struct {
@@ -112,8 +97,8 @@ type process struct {
 	// cancel ends the current run, and interrupts are the callers waiting for it to end.
 	cancel     context.CancelFunc
 	interrupts []actors.From
-	// hurry ends the current run's wait for failed-over nodes that are silent.
-	hurry context.CancelFunc
+	// skipWait ends the current run's wait for failed-over nodes that are silent.
+	skipWait context.CancelFunc
 }
 
 // Reasons for a run. ReasonResume and ReasonOutdated limit what a run does.
@@ -169,7 +154,7 @@ func (j *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 	switch m := msg.(type) {
 	case Request:
 		j.queue = append(j.queue, queuedRequest{m, from})
-		j.hurry()
+		j.skipWait()
 		j.next(c)
 	case Interrupt:
 		j.interrupt(from)
@@ -190,7 +175,7 @@ func (j *process) interrupt(from actors.From) {
 	}
 	j.interrupts = append(j.interrupts, from)
 	j.cancel()
-	j.hurry()
+	j.skipWait()
 }
 
 func (j *process) HandleInfo(c *actors.Context, msg any) error {
@@ -206,7 +191,7 @@ func (j *process) HandleInfo(c *actors.Context, msg any) error {
 	if len(j.interrupts) == 0 { // an interrupted run has not seen everything
 		j.Ended(m.report)
 	}
-	j.tell(c, m.report)
+	j.logEnd(c, m.report)
 	j.Events.Publish(cluster.JanitorEnded{Report: m.report})
 	j.from.Reply(m.report)
 	j.from = nil
@@ -218,8 +203,8 @@ func (j *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// tell logs the end of a run, as a warning if it could not repair everything.
-func (j *process) tell(c *actors.Context, report cluster.JanitorReport) {
+// logEnd logs the end of a run, as a warning if it could not repair everything.
+func (j *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
 	problem, fixes, level := report.Problem(), report.Fixes(), slog.LevelInfo
 	switch {
 	case problem != nil:
@@ -244,45 +229,50 @@ func (j *process) next(c *actors.Context) {
 	}
 	j.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
 	j.Events.Publish(cluster.JanitorStarted{Reason: q.call.Reason, At: report.Started})
-	unhurried, hurry := context.WithCancel(c.Ctx())
-	j.hurry = hurry
+	waiting, skipWait := context.WithCancel(c.Ctx())
+	j.skipWait = skipWait
 	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
-		defer hurry()
-		j.Retirer.DismissAgents(ctx)
-		j.Engines.IdentifyAll(ctx)
-		if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
-			j.Workers.StopForeign(ctx, docs)
-		}
-		var demoting sync.WaitGroup // in parallel, because the repairs don't depend on it
-		defer demoting.Wait()
-		demoting.Go(func() {
-			j.Eraser.Try(ctx)
-			j.Demoter.DemoteFailedOver(ctx, false)
-			// The request may still reach a silent node's agent, but a rebalance must not wait for the timeout in each bucket.
-			if q.call.Buckets == nil && unhurried.Err() == nil {
-				j.Demoter.DemoteFailedOver(unhurried, true)
-			}
-		})
-		switch q.call.Reason {
-		case ReasonResume:
-			return j.resume(ctx, report)
-		case ReasonOutdated:
-			return runEnded{report}
-		}
-		buckets := q.call.Buckets
-		if buckets == nil {
-			j.Standalone.takeAll(ctx)
-			all, err := j.Buckets.Choose(ctx, nil)
-			if err != nil {
-				report.Buckets = append(report.Buckets, cluster.JanitorBucketReport{Errs: []error{err}})
-			}
-			buckets = all
-		}
-		report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
-			return j.repair(ctx, q.call, bucket, awaitTurn)
-		})...)
+		defer skipWait()
+		report.Buckets = j.run(ctx, waiting, q.call)
 		return runEnded{report}
 	})
+}
+
+// run does the work of one run. It stops waiting for silent failed-over nodes when waiting ends.
+func (j *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
+	j.Retirer.DismissAgents(ctx)
+	j.Engines.IdentifyAll(ctx)
+	if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
+		j.Workers.StopForeign(ctx, docs)
+	}
+	var demoting sync.WaitGroup // in parallel, because the repairs don't depend on it
+	defer demoting.Wait()
+	demoting.Go(func() {
+		j.Eraser.Try(ctx)
+		j.Demoter.DemoteFailedOver(ctx, false)
+		// The request may still reach a silent node's agent, but a rebalance must not wait for the timeout in each bucket.
+		if request.Buckets == nil && waiting.Err() == nil {
+			j.Demoter.DemoteFailedOver(waiting, true)
+		}
+	})
+	buckets, work := request.Buckets, j.repair
+	switch {
+	case request.Reason == ReasonOutdated:
+		return nil
+	case request.Reason == ReasonResume:
+		buckets, work = nil, j.resume
+	case buckets == nil:
+		j.Standalone.takeAll(ctx)
+	}
+	if buckets == nil {
+		var err error
+		if buckets, err = j.Buckets.Choose(ctx, nil); err != nil {
+			reports = append(reports, cluster.JanitorBucketReport{Errs: []error{err}})
+		}
+	}
+	return append(reports, staggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+		return work(ctx, request, bucket, awaitTurn)
+	})...)
 }
 
 func (j *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
@@ -300,13 +290,13 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 	} else if request.Reason == ReasonDemand {
 		options.ConnectTimeout = commandConnectTimeout
 	}
-	report := janitorReport(bucket, j.Repairer.Bucket(ctx, bucket, options))
+	report := janitorReport(bucket, j.Bucket(ctx, bucket, options))
 	for i, err := range report.Errs {
 		report.Errs[i] = j.Needed.ExplainFull(err)
 	}
 	if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
 		j.Router.Expect(bucket, doc.Map)
-		j.meetRival(ctx, doc, report.Errs)
+		j.handleRival(ctx, doc, report.Errs)
 		if request.Reason == ReasonPeriodic && len(report.Errs) == 0 { // all servers have just answered, so this is unlikely to wait
 			if err := j.Age.CheckForRival(ctx, doc); err != nil {
 				j.log.Debug("map_not_read", "bucket", bucket, "err", err) // the next run tries again
@@ -318,24 +308,17 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 }
 
 // resume only opens missing streams.
-func (j *process) resume(ctx context.Context, report cluster.JanitorReport) runEnded {
-	buckets, err := j.Buckets.Choose(ctx, nil)
-	if err != nil {
-		report.Buckets = append(report.Buckets, cluster.JanitorBucketReport{Errs: []error{err}})
-	}
-	report.Buckets = append(report.Buckets, staggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
-		awaitTurn()
-		return janitorReport(bucket, j.Repairer.Resume(ctx, bucket))
-	})...)
-	return runEnded{report}
+func (j *process) resume(ctx context.Context, _ Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+	awaitTurn()
+	return janitorReport(bucket, j.Resume(ctx, bucket))
 }
 
 // Name is the name of the process.
 const Name = "janitor"
 
-// meetRival handles errors that show that another manager is replicating the bucket. It has the nodes' maps checked again, and stops this manager's
+// handleRival reacts to errors that show that another manager is replicating the bucket. It has the nodes' maps checked again, and stops this manager's
 // workers if the other manager has a newer map.
-func (j *process) meetRival(ctx context.Context, doc store.BucketDoc, errs []error) {
+func (j *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []error) {
 	for _, err := range errs {
 		var another *cluster.AnotherManagerError
 		var older *cluster.StoreOlderError
@@ -418,6 +401,5 @@ func (j *Janitor) readmit(ctx context.Context, doc store.BucketDoc, joining []st
 	if err := j.Workers.Start(ctx, doc.Name, joining); err != nil {
 		return nil, err
 	}
-	changes, err := j.Repairer.Readmit(ctx, doc, joining)
-	return changes, repair.PublicError(err)
+	return j.Readmit(ctx, doc, joining)
 }

@@ -76,7 +76,7 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 	if err != nil {
 		return err
 	}
-	if err := j.Repairer.Claim(ctx, bucket, epoch); err != nil {
+	if err := j.Claim(ctx, bucket, epoch); err != nil {
 		return err
 	}
 	doc, err := j.Buckets.Get(ctx, bucket)
@@ -116,7 +116,7 @@ func candidates(held error) (nodes []string) {
 	return nodes
 }
 
-// heldNow runs the janitor on a bucket, and returns why it leaves a vbucket alone.
+// heldNow runs the janitor on a bucket, and returns why a vbucket is held.
 func (j *Janitor) heldNow(ctx context.Context, bucket string, vb uint16) (held, err error) {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {

@@ -23,35 +23,35 @@ import (
 // repairWorkers implements [repair.Workers].
 type repairWorkers struct{ parts *Parts }
 
-func (a repairWorkers) Ask(ctx context.Context, limit time.Duration, bucket, node string, c workercmd.Command) (any, error) {
-	return a.parts.Workers.Ask(ctx, limit, bucket, node, c)
+func (a repairWorkers) Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error) {
+	return a.parts.Workers.Ask(ctx, timeout, bucket, node, c)
 }
 
 func (a repairWorkers) Start(ctx context.Context, bucket, node string) error {
 	return a.parts.Workers.StartOn(ctx, bucket, node)
 }
 
-// stopLimit is how long a node's agent may take to end the replications of a bucket. A running agent needs a few milliseconds.
-const stopLimit = 2 * time.Second
+// stopTimeout is how long a node's agent may take to end the replications of a bucket. A running agent needs a few milliseconds.
+const stopTimeout = 2 * time.Second
 
 func (a repairWorkers) Stop(ctx context.Context, bucket, node string) error {
-	if _, beside := a.parts.Members.AgentOf(node); beside {
-		limit := stopLimit
+	if _, hasAgent := a.parts.Members.AgentOf(node); hasAgent {
+		timeout := stopTimeout
 		if is := a.parts.Health.Node(node); is.Gone() && is.Problem == cluster.NodeNoAgent {
-			limit = stopLimit / 20 // the node has been silent for seconds, and clients are waiting
+			timeout = stopTimeout / 20 // the node has been silent for seconds, and clients are waiting
 		}
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, limit)
+		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	return a.parts.Workers.StopOn(ctx, bucket, node)
 }
 
 func (a repairWorkers) Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	if peer, beside := a.parts.Router.Remote.Peer(node); beside && peer.State != remote.Connected {
+	if peer, hasAgent := a.parts.Router.Remote.Peer(node); hasAgent && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
-	return a.parts.Workers.Renew(ctx, stopLimit, bucket, node)
+	return a.parts.Workers.Renew(ctx, stopTimeout, bucket, node)
 }
 
 func (a repairWorkers) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
@@ -66,7 +66,7 @@ func (a repairWorkers) LastHeard(node string) time.Time {
 func (a repairWorkers) Interrupted(node string) time.Time { return a.parts.Health.Interrupted(node) }
 
 func (a repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
-	if _, beside := a.parts.Members.AgentOf(node); !beside {
+	if _, hasAgent := a.parts.Members.AgentOf(node); !hasAgent {
 		return at, false
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or refuses all changes

@@ -14,7 +14,7 @@ import (
 func janitorReport(bucket string, r repair.Result) cluster.JanitorBucketReport {
 	return cluster.JanitorBucketReport{
 		Name: bucket, Epoch: r.Epoch, Chains: r.Chains, States: r.States, Deletions: r.Deletions, Streams: r.Streams, CatchingUp: r.CatchingUp,
-		Held: r.HeldErrors(bucket), Kept: r.Kept, Discarded: r.Discarded, Losses: r.Losses, Errs: withRival(r.Errors()),
+		Held: r.HeldErrors(bucket), Kept: r.Kept, Discarded: r.Discarded, Losses: r.Losses, Errs: withRival(r.Problems),
 		KeptChanges: r.KeptChanges, DiscardedChanges: r.DiscardedChanges,
 	}
 }

@@ -38,37 +38,37 @@ func (s saver) KeepMarks(ctx context.Context, bucket string, marks []diverged.Ma
 	return s.marks(bucket).Save(ctx, marks)
 }
 
-func (s saver) Save(ctx context.Context, node string, what workercmd.Save) error {
+func (s saver) Save(ctx context.Context, node string, request workercmd.Save) error {
 	p := s.parts
-	_, beside := p.Members.AgentOf(node)
-	sent := enginecmd.Counters(p.Guard.SendFor(nodes.Look), node, what.Bucket, "dcp", func(name string) bool {
+	_, hasAgent := p.Members.AgentOf(node)
+	sent := enginecmd.Counters(p.Guard.SendFor(nodes.Look), node, request.Bucket, "dcp", func(name string) bool {
 		return strings.Contains(name, backup.DivergedConnection) && strings.HasSuffix(name, ":items_sent")
 	})
 	var saved workercmd.Saved
 	err := stall.Limit{After: p.Limits.Apply, Total: p.TotalSave}.Run(ctx, sent, func(ctx context.Context) (err error) {
 		ctx, done := p.Health.While(ctx, node)
 		defer done()
-		if beside {
-			saved, err = p.Router.Remote.Save(ctx, node, what)
+		if hasAgent {
+			saved, err = p.Router.Remote.Save(ctx, node, request)
 			return err
 		}
 		endpoint, _ := p.Members.Endpoint(node) // the node has just answered
-		saved, err = backup.SaveDiverged(ctx, endpoint, p.DivergedFolder, what)
+		saved, err = backup.SaveDiverged(ctx, endpoint, p.DivergedFolder, request)
 		return err
 	})
 	switch {
 	case errors.Is(err, remote.ErrOldAgent):
 		return fmt.Errorf("%w: %w", diverged.ErrCannotSave, err)
-	case saved.Nowhere && beside:
+	case saved.Nowhere && hasAgent:
 		return fmt.Errorf("%w: the agent has no state file to put them next to", diverged.ErrCannotSave)
 	case saved.Nowhere:
 		return fmt.Errorf("%w: Config.DivergedFolder is empty", diverged.ErrCannotSave)
 	case err != nil || saved.Folder == "":
 		return err
 	}
-	p.Log.With("part", "janitor", "bucket", what.Bucket).Warn("diverged_changes_saved", "node", node, "changes", saved.Changes, "folder", saved.Folder)
+	p.Log.With("part", "janitor", "bucket", request.Bucket).Warn("diverged_changes_saved", "node", node, "changes", saved.Changes, "folder", saved.Folder)
 	return p.Members.RecordSaved(ctx, cluster.SavedChanges{
-		Bucket: what.Bucket, Node: node, Changes: saved.Changes, Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
+		Bucket: request.Bucket, Node: node, Changes: saved.Changes, Machine: saved.Machine, Folder: saved.Folder, At: time.Now().UTC().Round(0),
 	})
 }
 
@@ -91,8 +91,8 @@ func (j *Janitor) SaveDiverged(ctx context.Context, doc store.BucketDoc, node st
 	if err := j.Demoter.Demote(ctx, doc.Name, node, nodes.LostBy(doc, node)); err != nil {
 		return &cluster.NodeError{Node: node, Err: err}
 	}
-	err := j.Repairer.Save(ctx, doc, node)
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopLimit)
+	err := j.Save(ctx, doc, node)
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 	defer cancel()
 	if stopped := j.Workers.Stop(stopping, doc.Name, node); err == nil {
 		err = stopped

@@ -15,7 +15,8 @@ import (
 // ReleaseSnapshots deletes the file snapshots that moves have left behind. No vbucket of the bucket may be moving.
 // A failure only wastes disk space until the next run, and is no reason to refuse a rebalance.
 func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
-	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction { // the bucket's Copy setting may have changed, so it isn't checked
+	// The bucket's Copy setting isn't checked, because it may have changed since the moves.
+	if config, err := j.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.FullEviction {
 		return
 	}
 	holders := slices.Clone(doc.Servers)

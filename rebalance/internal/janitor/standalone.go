@@ -35,17 +35,11 @@ func (e bucketExists) Is(target error) bool { return target == store.ErrConflict
 // standaloneBuckets finds standalone buckets on members, and takes them over.
 type standaloneBuckets struct {
 	*Parts
-	// mu is held during a take-over. said has the refusal that was last logged for each bucket.
-	mu   sync.Mutex
-	said map[string]string
+	// mu is held during a take-over. logged has the last refusal for each bucket.
+	mu     sync.Mutex
+	logged map[string]string
 	// separate are the buckets with documents on members that cannot be taken over, by name.
 	separate atomic.Pointer[map[string]*cluster.SeparateBucketsError]
-}
-
-// standaloneBucket is a standalone bucket that has documents.
-type standaloneBucket struct {
-	node string
-	publish.Published
 }
 
 // takeAll takes over the members' standalone buckets, unless the cluster has them already.
@@ -56,7 +50,7 @@ func (a *standaloneBuckets) takeAll(ctx context.Context) {
 		a.mu.Lock()
 		_, err := a.take(ctx, cluster.BucketConfig{Name: bucket, Replicas: 1}, true)
 		if err == nil {
-			err = a.stranger(ctx, bucket)
+			err = a.checkOutsiders(ctx, bucket)
 		}
 		if is := (*cluster.SeparateBucketsError)(nil); errors.As(err, &is) {
 			separate[bucket] = is
@@ -65,20 +59,17 @@ func (a *standaloneBuckets) takeAll(ctx context.Context) {
 		if err != nil {
 			text = err.Error()
 		}
-		news := a.said[bucket] != text
-		if a.said == nil {
-			a.said = map[string]string{}
-		}
-		a.said[bucket] = text
+		changed := a.logged[bucket] != text
+		a.logged[bucket] = text
 		a.mu.Unlock()
-		if err != nil && news && ctx.Err() == nil {
+		if err != nil && changed && ctx.Err() == nil {
 			a.Log.With("part", "janitor", "bucket", bucket).Warn("bucket_not_taken_over", "err", err)
 		}
 	}
 }
 
-// stranger returns a *[cluster.SeparateBucketsError] if a bucket has documents on members that are not among its servers.
-func (a *standaloneBuckets) stranger(ctx context.Context, bucket string) error {
+// checkOutsiders returns a *[cluster.SeparateBucketsError] if a bucket has documents on members that are not among its servers.
+func (a *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) error {
 	doc, err := a.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil //nolint:nilerr // the bucket doesn't exist, or the janitor's run reports the error
@@ -88,11 +79,7 @@ func (a *standaloneBuckets) stranger(ctx context.Context, bucket string) error {
 	if len(found) == 0 {
 		return err
 	}
-	separate := &cluster.SeparateBucketsError{Bucket: bucket, Exists: true}
-	for _, f := range found {
-		separate.Nodes = append(separate.Nodes, f.node)
-	}
-	return separate
+	return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: slices.Sorted(maps.Keys(found)), Exists: true}
 }
 
 // Contested returns the members with documents that cannot be taken over, and why.
@@ -119,27 +106,25 @@ func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	if err != nil || len(found) == 0 {
 		return false, err
 	}
-	if len(found) > 1 {
-		separate := &cluster.SeparateBucketsError{Bucket: config.Name}
-		for _, f := range found {
-			separate.Nodes = append(separate.Nodes, f.node)
-		}
-		return false, separate
+	holders := slices.Sorted(maps.Keys(found))
+	if len(holders) > 1 {
+		return false, &cluster.SeparateBucketsError{Bucket: config.Name, Nodes: holders}
 	}
 	if err := checkKind(config); err != nil {
 		return false, err
 	}
-	from, size := found[0], len(found[0].VBuckets.Map)
+	node, published := holders[0], found[holders[0]]
+	size := len(published.VBuckets.Map)
 	if anySize {
 		config.VBuckets = size
 	}
 	if size != config.VBuckets {
-		return false, &cluster.NodeError{Node: from.node, Err: &cluster.BucketSizeError{Bucket: config.Name, Has: size, Needed: config.VBuckets, Documents: true}}
+		return false, &cluster.NodeError{Node: node, Err: &cluster.BucketSizeError{Bucket: config.Name, Has: size, Needed: config.VBuckets, Documents: true}}
 	}
 	if config, err = settings.CheckBucket(config); err != nil {
 		return false, err
 	}
-	if quota, err := a.Creator.QuotaOn(ctx, from.node, config.Name); err != nil {
+	if quota, err := a.Creator.QuotaOn(ctx, node, config.Name); err != nil {
 		return false, err
 	} else if quota > config.QuotaBytes { // the documents may not fit into a lower quota
 		config.QuotaBytes = quota
@@ -148,15 +133,15 @@ func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 		return false, err
 	}
 	doc, err := a.Buckets.Create(ctx, store.BucketDoc{
-		Name: config.Name, UUID: from.UUID, VBuckets: size, Replicas: config.Replicas, Servers: []string{from.node},
+		Name: config.Name, UUID: published.UUID, VBuckets: size, Replicas: config.Replicas, Servers: []string{node},
 		// No empty slots for the missing replicas: they would count towards the majority, and block durable writes.
-		Map:     slices.Repeat(vbmap.Map{{from.node}}, size).Clone(),
-		Clients: a.Publisher.Clients(ctx, config.Name, nil, []string{from.node}),
+		Map:     slices.Repeat(vbmap.Map{{node}}, size).Clone(),
+		Clients: a.Publisher.Clients(ctx, config.Name, nil, []string{node}),
 	})
 	if err != nil {
 		return false, err
 	}
-	a.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", from.node, "vbuckets", size)
+	a.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", node, "vbuckets", size)
 	a.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
 	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
 	a.Buckets.TryPublish(ctx, doc.Name, a.Log.With("part", "janitor", "bucket", doc.Name))
@@ -171,8 +156,8 @@ func checkKind(config cluster.BucketConfig) error {
 	return nil
 }
 
-// find returns the members on which the bucket is standalone and has documents.
-func (a *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (found []standaloneBucket, err error) {
+// find returns the published map of each member on which the bucket is standalone and has documents.
+func (a *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
 	var ask []string
 	for _, node := range members {
 		_ = a.Guard.Pass(ctx, nodes.TakeOver, "", node.Name) // queries the node unless that has been done
@@ -180,22 +165,18 @@ func (a *standaloneBuckets) find(ctx context.Context, bucket string, members []c
 			ask = append(ask, node.Name)
 		}
 	}
-	answers, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (standaloneBucket, error) {
+	found, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (*publish.Published, error) {
 		published, err := a.Age.PublishedOn(ctx, node, bucket)
 		if err != nil || !published.Standalone {
-			return standaloneBucket{}, err
+			return nil, err
 		}
 		used, err := a.Creator.Used(ctx, node, bucket)
 		if err != nil || !used {
-			return standaloneBucket{}, err
+			return nil, err
 		}
-		return standaloneBucket{node, published}, nil
+		return &published, nil
 	})
-	for _, node := range slices.Sorted(maps.Keys(answers)) {
-		if answers[node].node != "" {
-			found = append(found, answers[node])
-		}
-	}
+	maps.DeleteFunc(found, func(_ string, published *publish.Published) bool { return published == nil })
 	return found, err
 }
 
@@ -211,7 +192,7 @@ func (a *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 			return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: []string{node.Name}, Exists: true}
 		}
 		if others, _ := a.find(ctx, bucket, a.Members.Active()); len(others) > 0 {
-			return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: []string{others[0].node, node.Name}}
+			return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: []string{slices.Sorted(maps.Keys(others))[0], node.Name}}
 		}
 	}
 	return nil

@@ -59,7 +59,7 @@ func (j *Janitor) watch(ctx context.Context) error {
 			continue
 		}
 		group.Go(func() error {
-			if err := j.Repairer.Watch(ctx, doc); !errors.Is(err, store.ErrNotFound) { // otherwise the bucket has just been deleted
+			if err := j.Watch(ctx, doc); !errors.Is(err, store.ErrNotFound) { // otherwise the bucket has just been deleted
 				return err
 			}
 			return nil

@@ -1,6 +1,7 @@
 package repair
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -26,7 +27,7 @@ type phases struct {
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
 	// opened are the restarted nodes on which [phases.admit] has let clients in.
-	opened map[string]any
+	opened []string
 	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
 	streamTimeout time.Duration
 	// closeOnlyIfNeeded saves the round trip to nodes that have no stream to close.
@@ -47,8 +48,8 @@ func (p *phases) closeStreams(ctx context.Context) {
 		p.retain(d)
 	}
 	closing := lists.Keep(p.ready, func(node string) bool { return !p.closeOnlyIfNeeded || !p.retainsAll(node) })
-	_, failed := p.ask(ctx, p.Limits.Apply, closing, "closing streams", func(node string) workercmd.Command {
-		return workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]}
+	_, failed := p.each(closing, "closing streams", func(node string) error {
+		return p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: p.token, Retain: p.retained[node]})
 	})
 	maps.Copy(p.broken, failed)
 }
@@ -108,15 +109,15 @@ func (p *phases) setStates(ctx context.Context) {
 			}
 		}
 	}
-	done, failed := each(p.run, slices.Sorted(maps.Keys(commands)), "applying states", func(node string) (struct{}, error) {
+	done, failed := p.each(slices.Sorted(maps.Keys(commands)), "applying states", func(node string) error {
 		p.newStatesFirst(node, commands[node].States)
-		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, *commands[node])
+		err := p.send(ctx, p.Limits.Apply, node, *commands[node])
 		if err == nil {
 			p.rememberPromotions(ctx, node, commands[node].States)
 		}
-		return struct{}{}, err
+		return err
 	})
-	for node := range done {
+	for _, node := range done {
 		p.result.States += len(commands[node].States)
 		p.result.Deletions += len(commands[node].Delete)
 	}
@@ -190,18 +191,16 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 	})) {
 		return false
 	}
-	done, _ := each(p.run, slices.Sorted(maps.Keys(wanted)), "opening streams", func(node string) (struct{}, error) {
-		return struct{}{}, p.openOn(ctx, node, wanted[node])
-	})
+	done, _ := p.each(slices.Sorted(maps.Keys(wanted)), "opening streams", func(node string) error { return p.openOn(ctx, node, wanted[node]) })
 	for node, into := range wanted {
-		if _, ok := done[node]; ok {
+		if slices.Contains(done, node) {
 			p.result.Streams += into.opened - len(into.refused)
 		}
 		for _, vb := range into.refused {
 			if p.result.Held[vb] != nil { // the copies haven't been compared
 				continue
 			}
-			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: into.producer(vb), Consumer: node}] = true, true
+			refused, p.rollBack[vbmap.Stream{VB: int(vb), Producer: cmp.Or(into.resume[vb], into.open[vb]), Consumer: node}] = true, true
 		}
 	}
 	return refused
@@ -210,8 +209,7 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 // mayConnect reports whether a node can have streams. Replications wait for a restarted node until it admits clients.
 func (p *phases) mayConnect(node string) bool {
 	answer, answered := p.answers[node]
-	_, opened := p.opened[node]
-	return slices.Contains(p.ready, node) && (answer.Admits || opened || !answered)
+	return slices.Contains(p.ready, node) && (answer.Admits || slices.Contains(p.opened, node) || !answered)
 }
 
 // streamsOf returns the streams to open for a vbucket. If the vbucket is waiting for a silent replica, these are the streams of the other replicas
@@ -240,21 +238,16 @@ type streams struct {
 	opened int
 }
 
-func (s *streams) producer(vb uint16) string {
-	if producer, ok := s.resume[vb]; ok {
-		return producer
-	}
-	return s.open[vb]
-}
-
 func (p *phases) openOn(ctx context.Context, node string, s *streams) error {
 	var errs []error
-	for _, part := range []workercmd.OpenStreams{{Token: p.token, Streams: s.resume, Resume: true, Patience: p.streamTimeout, ConnectTimeout: p.options.ConnectTimeout}, {Token: p.token, Streams: s.open}} {
+	for _, part := range []workercmd.OpenStreams{
+		{Token: p.token, Streams: s.resume, Resume: true, Patience: p.streamTimeout, ConnectTimeout: p.options.ConnectTimeout},
+		{Token: p.token, Streams: s.open},
+	} {
 		if len(part.Streams) == 0 {
 			continue
 		}
-		_, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, part)
-		refused, err := rollbacks(err)
+		refused, err := rollbacks(p.send(ctx, p.Limits.Apply, node, part))
 		s.refused, errs = append(s.refused, refused...), append(errs, err)
 	}
 	return errors.Join(errs...)
@@ -268,8 +261,7 @@ func rollbacks(err error) (refused []uint16, rest error) {
 	}
 	others := map[uint16]error{}
 	for vb, failed := range apply.ByVB {
-		var rollback *dcp.RollbackRefused
-		if errors.As(failed, &rollback) {
+		if errors.As(failed, new(*dcp.RollbackRefused)) {
 			refused = append(refused, vb)
 		} else {
 			others[vb] = failed
@@ -303,48 +295,51 @@ func (p *phases) mayStream(d Decision) bool {
 // active copy there is made dead first: it may be outdated, and writes to it would be lost. Its data stays, and a later decision
 // makes that copy or another one active.
 func (p *phases) admit(ctx context.Context) {
-	shut := map[string][]uint16{} // servers that let no clients in, with the copies to make dead
+	refusing := map[string][]uint16{} // servers that refuse clients, with the copies to make dead
 	for node, answer := range p.answers {
 		if !answer.Admits && p.broken[node] == nil {
-			shut[node] = nil
+			refusing[node] = nil
 		}
 	}
 	for _, d := range p.decisions {
-		for node, undecided := range shut {
+		for node, undecided := range refusing {
 			switch {
 			case p.answers[node].Copies[d.VB].State != mcbp.VBucketActive:
 			case d.Hold != nil, p.mayStream(d):
-				shut[node] = append(undecided, d.VB)
+				refusing[node] = append(undecided, d.VB)
 			case d.Again: // the next round decides
-				delete(shut, node)
+				delete(refusing, node)
 			}
 		}
 	}
-	if len(shut) == 0 || !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
-		for node := range shut {
+	if len(refusing) == 0 || !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+		for node := range refusing {
 			t.Admitting(node)
 		}
 	})) {
 		return
 	}
 	p.admitted = true
-	p.opened, _ = each(p.run, slices.Sorted(maps.Keys(shut)), "letting clients in", func(node string) (any, error) {
-		if err := p.silent[node]; err != nil { // the decisions have ignored its copies, and one may be a second active
-			return nil, err
+	p.opened, _ = p.each(slices.Sorted(maps.Keys(refusing)), "letting clients in", func(node string) error { return p.admitOn(ctx, node, refusing[node]) })
+}
+
+// admitOn makes the undecided copies on a node dead, and then admits clients there.
+func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) error {
+	if err := p.silent[node]; err != nil { // the decisions have ignored its copies, and one may be a second active
+		return err
+	}
+	if len(undecided) > 0 {
+		p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", undecided)
+		dead := workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node]}
+		for _, vb := range undecided {
+			dead.States = append(dead.States, workercmd.CopyState{VB: vb, State: mcbp.VBucketDead})
 		}
-		if vbs := shut[node]; len(vbs) > 0 {
-			p.log("janitor").Warn("undecided_copies_made_dead", "node", node, "vbs", vbs)
-			dead := workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node]}
-			for _, vb := range vbs {
-				dead.States = append(dead.States, workercmd.CopyState{VB: vb, State: mcbp.VBucketDead})
-			}
-			if _, err := p.Workers.Ask(ctx, p.Limits.Apply, p.bucket, node, dead); err != nil {
-				return nil, err
-			}
+		if err := p.send(ctx, p.Limits.Apply, node, dead); err != nil {
+			return err
 		}
-		if _, err := p.Workers.Ask(ctx, p.Limits.Query, p.bucket, node, workercmd.EnableTraffic{Token: p.tokenFor(node)}); err != nil {
-			return nil, err
-		}
-		return nil, p.track(ctx, p.doc, func(t *insync.Tracker) { t.Admitted(node, p.now()) })
-	})
+	}
+	if err := p.send(ctx, p.Limits.Query, node, workercmd.EnableTraffic{Token: p.tokenFor(node)}); err != nil {
+		return err
+	}
+	return p.track(ctx, p.doc, func(t *insync.Tracker) { t.Admitted(node, p.now()) })
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestAVBucketThatIsHeldKeepsWhatIsWanted(t *testing.T) {
+func TestAHeldVBucketKeepsItsWantedStreams(t *testing.T) {
 	l := &poll{answers: map[string]workercmd.Copies{"n1": {Wanted: map[uint16]string{5: "n0"}}}}
 	p := l.phases(nil)
 	p.retained["n1"] = map[uint16]string{}
@@ -26,7 +26,7 @@ func TestAVBucketThatIsHeldKeepsWhatIsWanted(t *testing.T) {
 	assert.Equal(t, map[uint16]string{5: "n0"}, p.retained["n1"], "its stream is just being restored")
 }
 
-// Its replication would end, and with it the metric that tells that it is down.
+// Its replication would end, and with it the metric that shows that it is down.
 func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 	r := begun(nil, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n1", "n0"}, vbmap.Chain{"n0", "n2"})
 	p := (&poll{run: r, answers: map[string]workercmd.Copies{"n0": {}, "n2": {}}}).phases(nil)
@@ -35,10 +35,10 @@ func TestANodeThatDoesNotAnswerKeepsTheStreamsOfTheMap(t *testing.T) {
 		p.retain(Decision{VB: vb, Hold: &Hold{Why: NoAnswer, Nodes: []string{"n1"}}})
 	}
 	assert.Equal(t, map[uint16]string{0: "n0"}, p.retained["n1"])
-	assert.Empty(t, p.retained["n2"], "it has said that there is none")
+	assert.Empty(t, p.retained["n2"], "it has reported no stream")
 }
 
-// askWorkers is workers that can only be asked.
+// askWorkers only implements Ask.
 type askWorkers func(node string, c workercmd.Command) (any, error)
 
 func (askWorkers) Start(context.Context, string, string) error                  { return nil }
@@ -92,7 +92,7 @@ func begun(agents askWorkers, chains ...vbmap.Chain) *run {
 }
 
 // The disk of a copy at seqno 100 had 90 when it was promoted.
-func TestAPromotionIsRememberedOnlyIfTheMemoryIsStillThere(t *testing.T) {
+func TestAPromotionIsRememberedOnlyIfTheCopyStillHasItsUnpersistedChanges(t *testing.T) {
 	engine := []kv.FailoverEntry{{UUID: 2, Seqno: 90}, {UUID: 1, Seqno: 0}}
 	for high, begins := range map[uint64]uint64{
 		100: 100,
@@ -206,7 +206,7 @@ func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 	assert.Equal(t, 1, r.result.Streams)
 }
 
-func TestANodeThatIsKilledAgainSoonAfterItWasLetInMayHaveForgottenChanges(t *testing.T) {
+func TestANodeThatIsKilledSoonAfterItsAdmissionMayHaveLostChanges(t *testing.T) {
 	restarted := func(branch uint64) map[string]workercmd.Copies {
 		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: branch}
 		return map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{0: is}}}

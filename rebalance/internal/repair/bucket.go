@@ -22,7 +22,7 @@ import (
 type Options struct {
 	// OnlyIfNeeded takes no epoch and writes nothing if there is nothing to repair.
 	OnlyIfNeeded bool
-	// AwaitTurn, if set, is called before the run takes an epoch. It may block until the repairs of other buckets are far enough.
+	// AwaitTurn, if set, is called before the run takes an epoch. It may block, to stagger the repairs of several buckets.
 	AwaitTurn func()
 	// Discard lists nodes whose copies may be deleted even if they have data that the active lacks. That data is saved first.
 	Discard []string
@@ -41,7 +41,7 @@ var errNotSettled = errors.New("the vbuckets are still changing after several ro
 // Bucket repairs a bucket. It does nothing if the bucket is gone or still being created.
 func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result {
 	run := r.begin(bucket)
-	if run.options = o; !run.open(ctx) || o.OnlyIfNeeded && run.allWell(ctx) {
+	if run.options = o; !run.open(ctx) || o.OnlyIfNeeded && run.needsNoRepair(ctx) {
 		return run.result
 	}
 	if o.AwaitTurn != nil {
@@ -79,9 +79,9 @@ func (r *run) repair(ctx context.Context) {
 	r.end(ctx)
 }
 
-// allWell reports whether there is nothing to repair. It records gaps only if all copies match the map: otherwise a node may have been given
+// needsNoRepair reports whether there is nothing to repair. It records gaps only if all copies match the map: otherwise a node may have been given
 // another node's files, which only a full round detects.
-func (r *run) allWell(ctx context.Context) bool {
+func (r *run) needsNoRepair(ctx context.Context) bool {
 	asked := r.now()
 	answers, failed := r.query(ctx, r.doc.Servers)
 	if len(failed) > 0 || r.doc.Target != nil {
@@ -139,14 +139,12 @@ func topologiesMatch(chains vbmap.Map, answers map[string]workercmd.Copies) bool
 // their copies are handled like any other missing copy.
 func (r *run) createAgain(ctx context.Context) {
 	_, failed := r.query(ctx, r.doc.Servers)
-	bare := lists.Keep(slices.Sorted(maps.Keys(failed)), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
-	if len(bare) == 0 {
+	bucketless := lists.Keep(slices.Sorted(maps.Keys(failed)), func(node string) bool { return engineconn.WithoutBucket(failed[node]) })
+	if len(bucketless) == 0 {
 		return
 	}
-	r.log("janitor").Warn("bucket_created_again", "nodes", bare)
-	_, _ = each(r, bare, "creating the bucket again", func(node string) (struct{}, error) {
-		return struct{}{}, r.Workers.Create(ctx, r.bucket, node)
-	})
+	r.log("janitor").Warn("bucket_created_again", "nodes", bucketless)
+	_, _ = r.each(bucketless, "creating the bucket again", func(node string) error { return r.Workers.Create(ctx, r.bucket, node) })
 }
 
 // round queries the nodes, decides and repairs once. It reports whether another round could do more.
@@ -189,8 +187,8 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	}
 	problems := len(r.result.Problems)
 	refused := p.openStreams(ctx)
-	again = again || p.streamsToExcluded() && len(r.result.Problems) == problems && !r.recounted
-	r.recounted = r.recounted || p.streamsToExcluded() && !refused
+	again = again || p.streamsToExcluded() && len(r.result.Problems) == problems && !r.reinstating
+	r.reinstating = r.reinstating || p.streamsToExcluded() && !refused
 	return refused || again && len(p.broken) == 0 // refused streams involve no broken node
 }
 
@@ -234,8 +232,8 @@ func (r *run) end(ctx context.Context) {
 	r.Maps.Changed(r.bucket)
 }
 
-// Resume opens missing streams, and repairs nothing else. It is for a manager that starts while repairs are not allowed. It leaves a vbucket
-// alone if it needs more than streams, or has a copy on a node that lets no clients in.
+// Resume opens missing streams, and repairs nothing else. It is for a manager that starts while repairs are not allowed. It skips vbuckets
+// that need more than streams, or have a copy on a node that refuses clients.
 func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	run := r.begin(bucket)
 	if run.open(ctx) && run.noted(run.claim(ctx, "janitor")) {
@@ -269,6 +267,6 @@ func (l *poll) needsRepair(d Decision) bool {
 		}
 		return a.State != mcbp.VBucketMissing || chain.Contains(a.Node)
 	}
-	shut := func(node string) bool { return !l.answers[node].Admits }
-	return d.Hold != nil || !d.Chain.Equal(chain) || slices.ContainsFunc(d.Actions, matters) || slices.ContainsFunc(chain.Members(), shut)
+	refuses := func(node string) bool { return !l.answers[node].Admits }
+	return d.Hold != nil || !d.Chain.Equal(chain) || slices.ContainsFunc(d.Actions, matters) || slices.ContainsFunc(chain.Members(), refuses)
 }

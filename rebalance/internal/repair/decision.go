@@ -178,7 +178,7 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
 	if half := v.halfBuilt(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
-		if v.copies[active].mayHaveGoneOn() {
+		if v.copies[active].mayHaveAdvanced() {
 			return vbmap.Undefined, v.needHistory([]string{active})
 		}
 		return vbmap.Undefined, &Hold{Why: HalfBuilt, Nodes: sorted(half)}

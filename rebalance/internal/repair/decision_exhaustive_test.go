@@ -217,7 +217,7 @@ func TestNoDecisionLosesDurableWrites(t *testing.T) {
 	checkDecisions(t, troubledCopies(), troubledCopies(), troubledCopies())
 }
 
-// The same if others have all that the second node has confirmed. What else it has holds up nobody.
+// The same if others have all that the second node has confirmed. Its other data blocks no repair.
 func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	t.Parallel()
 	second := troubledCopies()
@@ -507,7 +507,7 @@ func (m *janitorModel) act(a Action) {
 	c.State, c.Topology = a.State, a.Topology
 }
 
-// Whoever is in one of the chains must have answered; if none of them is active, everybody must have.
+// The members of both chains must have answered. If none of them is active, all servers must have.
 func TestJanitorDecisionWaits(t *testing.T) {
 	states := []mcbp.VBucketState{mcbp.VBucketMissing, mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead}
 	for _, chain := range chainsOf(modelNodes[:3], 2) {

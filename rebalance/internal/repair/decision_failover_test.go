@@ -39,7 +39,7 @@ func TestFailoverDecisionExhaustively(t *testing.T) {
 	}
 }
 
-// failoverModel is one vbucket of which F is given up.
+// failoverModel is one vbucket during the failover of F.
 type failoverModel struct {
 	chain  vbmap.Chain
 	copies map[string]modelCopy
@@ -94,7 +94,7 @@ func (m failoverModel) check() (what string, err error) {
 	return m.checkActive(d, actives)
 }
 
-// checkActive checks who serves from now on.
+// checkActive checks which node serves from now on.
 func (m failoverModel) checkActive(d FailoverDecision, actives int) (what string, err error) {
 	serving := d.Chain.Active()
 	before := m.copies[serving]
@@ -106,7 +106,7 @@ func (m failoverModel) checkActive(d FailoverDecision, actives int) (what string
 		case node == serving:
 		case kept.State == mcbp.VBucketActive:
 			return "", fmt.Errorf("%s is active too", node)
-		case actives > 0: // the active that there is decides, as the janitor has it
+		case actives > 0: // the existing active stays, as in a janitor run
 		case kept.counting()&^before.writes != 0 && (!d.Overruled || d.Chain.Contains(node)):
 			return "", fmt.Errorf("%s has what %s lacks", node, serving)
 		}

@@ -63,9 +63,9 @@ func (c Copy) halfBuilt() bool { return c.exists() && c.HighSeqno > 0 && c.conte
 // fed reports whether everything in the copy came from an active: clients cannot have written to it.
 func (c Copy) fed() bool { return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending }
 
-// mayHaveGoneOn reports whether the copy may have advanced since it was queried: clients keep writing to an active while the other copies are
+// mayHaveAdvanced reports whether the copy may have got new changes since it was queried: clients keep writing to an active while the other copies are
 // queried.
-func (c Copy) mayHaveGoneOn() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
+func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
 // acknowledged returns the copy without its newest branch if clients have seen nothing of that branch. A killed engine comes back
 // active, and commits or aborts durable writes before it can be demoted.
@@ -102,7 +102,7 @@ func contains(whole, part Copy) verdict {
 	}
 	if whole.UUID != part.UUID || whole.UUID == 0 {
 		switch {
-		case !whole.hasData() && !whole.mayHaveGoneOn():
+		case !whole.hasData() && !whole.mayHaveAdvanced():
 			return no
 		case whole.FailoverLog == nil || part.FailoverLog == nil:
 			return unread
@@ -111,7 +111,7 @@ func contains(whole, part Copy) verdict {
 	if upper, shared := common(whole, part); shared && part.content() <= upper {
 		return yes
 	}
-	if whole.mayHaveGoneOn() {
+	if whole.mayHaveAdvanced() {
 		return unread
 	}
 	return no

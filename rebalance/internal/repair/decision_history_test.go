@@ -53,7 +53,7 @@ func TestHistoryContains(t *testing.T) {
 		{"what it has of the snapshot need not be kept", branch(replicaState, 10, 3, 0), unfinished(branch(replicaState, 20, 3, 0), 10), yes},
 		{"what it had before must be", branch(replicaState, 9, 3, 0), unfinished(branch(replicaState, 20, 3, 0), 10), no},
 		{"inside the first snapshot it has nothing", unfinished(branch(replicaState, 20, 3, 0), 0), branch(replicaState, 1, 3, 0), no},
-		{"an active that looks behind may have gone on", unreadLog(branch(activeState, 9, 3, 0)), branch(replicaState, 10, 3, 0), unread},
+		{"an active that seems behind may have advanced", unreadLog(branch(activeState, 9, 3, 0)), branch(replicaState, 10, 3, 0), unread},
 		{"same branch needs no log", unreadLog(branch(activeState, 9, 3, 0)), unreadLog(branch(deadState, 9, 3, 0)), yes},
 		{"different branches need the whole's log", unreadLog(branch(activeState, 9, 4, 0)), branch(deadState, 9, 3, 0), unread},
 		{"different branches need the part's log", branch(activeState, 9, 4, 0), unreadLog(branch(deadState, 9, 3, 0)), unread},

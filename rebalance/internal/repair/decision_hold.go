@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Hold is why a vbucket is left alone: any change could lose data.
+// Hold is why a vbucket must not be changed: any change could lose data.
 type Hold struct {
 	Why Reason
 	// Nodes are the nodes concerned, sorted. In a conflict the preferred one comes first.

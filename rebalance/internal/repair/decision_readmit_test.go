@@ -24,20 +24,24 @@ func TestReadmit(t *testing.T) {
 		copies map[string]Copy
 		want   vbmap.Chain
 	}{
-		"its history is the active's":         {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X"}},
-		"it has what the active lacks":        {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": ahead}, vbmap.Chain{"B", ""}},
-		"no place is free":                    {vbmap.Chain{"B", "C"}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "C"}},
-		"one place for two":                   {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X"}},
-		"two places for two":                  {vbmap.Chain{"B", "", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X", "Y"}},
-		"there is nothing in it":              {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty}, vbmap.Chain{"B", ""}},
-		"it is in the chain":                  {vbmap.Chain{"B", "X", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X", ""}},
-		"the active is not active":            {vbmap.Chain{"B", ""}, map[string]Copy{"B": behind, "X": behind}, vbmap.Chain{"B", ""}},
-		"the active does not answer":          {vbmap.Chain{"B", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"B", ""}},
-		"the vbucket was lost":                {vbmap.Chain{"", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"X", ""}},
-		"it was lost, and two have it":        {vbmap.Chain{"", ""}, map[string]Copy{"X": behind, "Y": ahead}, vbmap.Chain{"Y", "X"}},
-		"it was lost, and they contradict":    {vbmap.Chain{"", ""}, map[string]Copy{"X": ahead, "Y": serving}, vbmap.Chain{"", ""}},
-		"it was lost, and there is no data":   {vbmap.Chain{"", ""}, map[string]Copy{"X": empty}, vbmap.Chain{"", ""}},
-		"histories that cannot be told apart": {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": {State: mcbp.VBucketDead, HighSeqno: 100, UUID: 1, FailoverLog: []kv.FailoverEntry{}}}, vbmap.Chain{"B", ""}},
+		"its history is the active's":       {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X"}},
+		"it has what the active lacks":      {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": ahead}, vbmap.Chain{"B", ""}},
+		"no place is free":                  {vbmap.Chain{"B", "C"}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "C"}},
+		"one place for two":                 {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X"}},
+		"two places for two":                {vbmap.Chain{"B", "", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X", "Y"}},
+		"there is nothing in it":            {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty}, vbmap.Chain{"B", ""}},
+		"it is in the chain":                {vbmap.Chain{"B", "X", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X", ""}},
+		"the active is not active":          {vbmap.Chain{"B", ""}, map[string]Copy{"B": behind, "X": behind}, vbmap.Chain{"B", ""}},
+		"the active does not answer":        {vbmap.Chain{"B", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"B", ""}},
+		"the vbucket was lost":              {vbmap.Chain{"", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"X", ""}},
+		"it was lost, and two have it":      {vbmap.Chain{"", ""}, map[string]Copy{"X": behind, "Y": ahead}, vbmap.Chain{"Y", "X"}},
+		"it was lost, and they contradict":  {vbmap.Chain{"", ""}, map[string]Copy{"X": ahead, "Y": serving}, vbmap.Chain{"", ""}},
+		"it was lost, and there is no data": {vbmap.Chain{"", ""}, map[string]Copy{"X": empty}, vbmap.Chain{"", ""}},
+		"histories that cannot be compared": {
+			vbmap.Chain{"B", ""},
+			map[string]Copy{"B": serving, "X": {State: mcbp.VBucketDead, HighSeqno: 100, UUID: 1, FailoverLog: []kv.FailoverEntry{}}},
+			vbmap.Chain{"B", ""},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			got, hold := Readmit(ReadmitCase{Chain: row.chain, Joining: []string{"X", "Y"}, Copies: row.copies})

@@ -26,7 +26,7 @@ import (
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
 //	failover A map=(A, B) ... [still-fed=(B)]        A is failed over
 //
-// The servers are A, B and C, and "-" is an undefined member. Who is neither silent nor failed over has answered, and has no copy
+// The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor failed over has answered, and has no copy
 // unless one is given. A copy is a state and the high seqno, and any of these:
 //
 //	log 2@50 1@0            the failover log, newest branch first: vbucket UUID 2 began at seqno 50; otherwise it is 1@0
@@ -42,7 +42,7 @@ func TestDecisions(t *testing.T) {
 		datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) string {
 			c := newCase(t, d)
 			if d.Cmd == "janitor" {
-				return c.tell(t, Decide(c.Case)) + "\n"
+				return c.format(t, Decide(c.Case)) + "\n"
 			}
 			decided := c.tellFailover(t)
 			c.AllowUnsafe = true
@@ -149,14 +149,14 @@ func newCopy(t *testing.T, words []string) Copy {
 	return c
 }
 
-// tell says what a decision is. Whoever becomes active gets the new chain as its topology.
-func (c FailoverCase) tell(t *testing.T, d Decision) string {
+// format returns a decision as text. A new active must get the new chain as its topology.
+func (c FailoverCase) format(t *testing.T, d Decision) string {
 	require.Equal(t, c.VB, d.VB)
 	if d.Hold != nil {
 		require.Equal(t, Decision{VB: c.VB, Hold: d.Hold, Chain: c.Chain}, d, "nothing changes")
 		return "held: " + d.Hold.String()
 	}
-	told := []string{"map " + d.Chain.String()}
+	text := []string{"map " + d.Chain.String()}
 	for _, a := range d.Actions {
 		var topology [][]string
 		if a.State == mcbp.VBucketActive {
@@ -164,39 +164,39 @@ func (c FailoverCase) tell(t *testing.T, d Decision) string {
 		}
 		require.Equal(t, topology, a.Topology)
 		if a.State == mcbp.VBucketMissing {
-			told = append(told, "delete "+a.Node)
+			text = append(text, "delete "+a.Node)
 		} else {
-			told = append(told, fmt.Sprintf("set %s %v", a.Node, a.State))
+			text = append(text, fmt.Sprintf("set %s %v", a.Node, a.State))
 		}
 	}
 	for _, s := range d.Streams {
 		require.EqualValues(t, c.VB, s.VB)
-		told = append(told, fmt.Sprintf("stream %s→%s", s.Producer, s.Consumer))
+		text = append(text, fmt.Sprintf("stream %s→%s", s.Producer, s.Consumer))
 	}
 	if d.Again {
-		told = append(told, "look again")
+		text = append(text, "poll again")
 	}
 	for _, node := range d.Kept {
-		told = append(told, "keep "+node)
+		text = append(text, "keep "+node)
 	}
-	return strings.Join(told, "; ")
+	return strings.Join(text, "; ")
 }
 
 func (c FailoverCase) tellFailover(t *testing.T) string {
 	d := DecideFailover(c)
-	told := c.tell(t, d.Decision)
+	text := c.format(t, d.Decision)
 	for _, flag := range []struct {
 		name string
 		set  bool
 	}{{"promoted", d.Promoted}, {"conflict overruled", d.Overruled}, {"half-built", d.HalfBuilt}, {"lost", d.Lost}} {
 		if flag.set {
-			told += "; " + flag.name
+			text += "; " + flag.name
 		}
 	}
-	return told
+	return text
 }
 
-// first is the failover log of everybody who was fed by the first active.
+// first is the failover log of every copy that was fed by the first active.
 var first = []kv.FailoverEntry{{UUID: 1, Seqno: 0}}
 
 func copyOf(state mcbp.VBucketState, high uint64, log []kv.FailoverEntry) Copy {

@@ -189,7 +189,7 @@ func (v *view) mustContain(node string, others ...string) *Hold {
 func (v *view) needHistory(nodes []string) *Hold {
 	return &Hold{Why: HistoryNeeded, Nodes: lists.Keep(lists.Union(nodes), func(node string) bool {
 		c := v.copies[node]
-		return c.FailoverLog == nil && (c.hasData() || c.mayHaveGoneOn())
+		return c.FailoverLog == nil && (c.hasData() || c.mayHaveAdvanced())
 	})}
 }
 

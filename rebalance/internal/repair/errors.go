@@ -2,38 +2,19 @@ package repair
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 )
 
-// HeldErrors returns, in the public error types, why vbuckets were left alone.
+// HeldErrors returns, in the public error types, why vbuckets were held.
 func (r Result) HeldErrors(bucket string) map[uint16]error {
 	errs := make(map[uint16]error, len(r.Held))
 	for vb, hold := range r.Held {
 		errs[vb] = holdError(bucket, vb, hold)
 	}
 	return errs
-}
-
-// Errors returns the problems in the public error types.
-func (r Result) Errors() (errs []error) {
-	for _, problem := range r.Problems {
-		errs = append(errs, PublicError(problem))
-	}
-	return errs
-}
-
-// PublicError turns a [*Failed] into its public type.
-func PublicError(err error) error {
-	var failed *Failed
-	if errors.As(err, &failed) {
-		return engineconn.NodesError(failed.Doing, failed.Nodes)
-	}
-	return err
 }
 
 // holdError converts a hold to the public error that explains it.

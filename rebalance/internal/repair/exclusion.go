@@ -31,8 +31,8 @@ func (p *phases) exclude(ctx context.Context) {
 	})) {
 		return
 	}
-	done, _ := p.ask(ctx, p.Limits.Apply, slices.Sorted(maps.Keys(states)), "excluding replicas", func(node string) workercmd.Command {
-		return workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node], States: states[node]}
+	done, _ := p.each(slices.Sorted(maps.Keys(states)), "excluding replicas", func(node string) error {
+		return p.send(ctx, p.Limits.Apply, node, workercmd.ApplyStates{Token: p.tokenFor(node), Retain: p.retained[node], States: states[node]})
 	})
 	for _, node := range done {
 		p.result.States += len(states[node])

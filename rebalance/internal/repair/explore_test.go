@@ -26,7 +26,7 @@ import (
 )
 
 // The exploration runs the real janitor and failover against a model of engines, in every order of writes, faults and commands. It knows all
-// acknowledged writes, and so whether the in-sync rules have told the truth.
+// acknowledged writes, and so whether the in-sync rules are right.
 
 var (
 	depth = flag.Int("sync.depth", long.Choose(3, 4), "explore all sequences of this many steps, or one fewer with faults of the network")
@@ -66,8 +66,8 @@ type model struct {
 	managed      bool
 	managerSince time.Time
 	gaps         *insync.Tracker
-	// looked is when a janitor last saw the active serve clients.
-	looked time.Time
+	// polledAt is when a janitor last saw the active serve clients.
+	polledAt time.Time
 
 	// promised are the acknowledged writes whose loss would need a warning.
 	promised []modelChange
@@ -130,7 +130,7 @@ func (m *model) manage(f func(ctx context.Context, r *Repairer)) {
 
 func (m *model) janitor() {
 	if m.serving() != nil {
-		m.looked = m.now
+		m.polledAt = m.now
 	}
 	m.manage(func(ctx context.Context, r *Repairer) {
 		m.warned(r.Bucket(ctx, "b", Options{OnlyIfNeeded: true}).Losses)
@@ -148,7 +148,7 @@ func (m *model) release(writes func(modelChange) bool) {
 	m.promised = slices.DeleteFunc(slices.Clone(m.promised), writes)
 }
 
-// failOver does what the command does: it checks first, and tells what an unsafe failover would lose.
+// failOver does what the command does: it checks first, and reports what an unsafe failover would lose.
 func (m *model) failOver(nodes []string, unsafe bool) {
 	single := m.faults == 1
 	m.manage(func(ctx context.Context, r *Repairer) {
@@ -332,7 +332,7 @@ func (m *model) start(name string, files engineCopy) {
 // restore starts a node with its backup. If that is from a clean stop, only a manager or another copy can show that there were later writes.
 func (m *model) restore(name string) {
 	backup := m.node(name).backup
-	if later := m.node(name).changes[min(backup.high(), m.node(name).high()):]; backup.clean && len(later) > 0 && !m.looked.After(later[0].at) {
+	if later := m.node(name).changes[min(backup.high(), m.node(name).high()):]; backup.clean && len(later) > 0 && !m.polledAt.After(later[0].at) {
 		m.release(func(c modelChange) bool {
 			return !slices.ContainsFunc(lists.Exclude(m.servers, name), func(other string) bool { return slices.Contains(m.node(other).changes, c) })
 		})
@@ -565,7 +565,7 @@ func TestAReplicaCrashesAgainBeforeItsNodeAdmitsClients(t *testing.T) {
 }
 
 // A bucket that was empty at the last poll needn't be empty now.
-func TestTheFirstWritesToABucketAreNotLostInSilence(t *testing.T) {
+func TestTheFirstWritesToABucketAreNotLostWithoutAWarning(t *testing.T) {
 	t.Parallel()
 	for _, steps := range [][]string{
 		{"durable write, confirmed by [b]", "kill a", "kill b", "start a", "start b", "janitor"},
@@ -578,7 +578,7 @@ func TestTheFirstWritesToABucketAreNotLostInSilence(t *testing.T) {
 	}
 }
 
-// Without durable writes to recommit, the janitor has no other reason to look at the streams again.
+// Without durable writes to recommit, the janitor has no other reason to query the streams again.
 func TestAMissingStreamShowsAsSoonAsClientsAreLetIn(t *testing.T) {
 	t.Parallel()
 	(&story{model: emptyModel(1)}).checkAll(t, []string{"hang the links into b", "kill a", "start a", "wait"})

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -61,7 +62,7 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.replace(ctx)
 		f.admit(ctx)
 		f.end(ctx)
-		f.confirm(ctx, f.responsive, checkLimit, false)
+		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
 	f.result.Result = f.run.result
 	return f.result
@@ -72,13 +73,13 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
 	f := r.failover(doc.Name, nodes, risk)
 	f.doc, f.forecast = doc, forecast
-	if l, err := f.survey(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.noted(err) {
+	if l, err := f.pollSurvivors(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.noted(err) {
 		for node, answer := range l.answers {
 			answer.Streams = nil // a failover ends them first
 			l.answers[node] = answer
 		}
 		for _, d := range f.decideAll(ctx, l) {
-			f.account(d)
+			f.addToResult(d)
 		}
 	}
 	f.result.Result = f.run.result
@@ -97,15 +98,15 @@ type failover struct {
 	nodes  []string
 	risk   Risk
 	result FailoverResult
-	// stopped has the nodes on which this failover has blocked writes.
-	stopped map[string]*workercmd.Block
+	// blocked has the nodes on which this failover has blocked writes.
+	blocked map[string]*workercmd.Block
 	// silent nodes don't answer, and slow ones are not asked: see findSlow.
 	silent, slow []string
 	// responsive are the survivors that have answered the poll.
 	responsive []string
-	// beyond are the nodes whose agents could not be reached to stop their workers. These agents start no new work after the time in dropped.
-	beyond  []string
-	dropped time.Time
+	// unreachable are the nodes whose agents could not be reached to stop their workers. These agents start no new work after the time in dropped.
+	unreachable []string
+	dropped     time.Time
 }
 
 // begin reports whether the bucket can be changed at all.
@@ -119,7 +120,7 @@ func (f *failover) begin(ctx context.Context) bool {
 	})
 	for node, err := range failed {
 		if at, ok := f.Workers.Dropped(node, err); ok {
-			f.beyond = append(f.beyond, node)
+			f.unreachable = append(f.unreachable, node)
 			if at.After(f.dropped) {
 				f.dropped = at
 			}
@@ -135,27 +136,24 @@ func (f *failover) begin(ctx context.Context) bool {
 	return f.expel(ctx)
 }
 
-// expel ends takeovers by the nodes in f.beyond, whose copies could otherwise become active after the survivors were queried. Only moves take over
+// expel ends takeovers by the nodes in f.unreachable, whose copies could otherwise become active after the survivors were queried. Only moves take over
 // vbuckets, so there is nothing to end if the bucket has no target map. A survivor on which this fails counts as not answering.
 func (f *failover) expel(ctx context.Context) bool {
-	if len(f.beyond) == 0 || f.doc.Target == nil {
+	if len(f.unreachable) == 0 || f.doc.Target == nil {
 		return true
 	}
-	select {
-	case <-time.After(time.Until(f.dropped)):
-	case <-ctx.Done():
+	if !timing.Sleep(ctx, time.Until(f.dropped)) {
 		f.failed(context.Cause(ctx))
 		return false
 	}
-	answers, _ := each(f.run, f.ready, "ending takeovers", func(node string) (workercmd.Expelled, error) {
-		value, err := f.Workers.Ask(ctx, f.Limits.Query, f.bucket, node, workercmd.Expel{Consumers: f.beyond})
-		answer, _ := value.(workercmd.Expelled)
-		return answer, err
+	answers, failed := engineconn.Each(f.ready, func(node string) (workercmd.Expelled, error) {
+		return ask[workercmd.Expelled](ctx, f.run, node, workercmd.Expel{Consumers: f.unreachable})
 	})
+	f.note("ending takeovers", failed)
 	f.ready = slices.Sorted(maps.Keys(answers))
 	for _, node := range f.ready {
 		if dead := answers[node].Dead; len(dead) > 0 {
-			f.log("failover").Warn("vbuckets_taken_over", "from", node, "by", f.beyond, "vbs", dead)
+			f.log("failover").Warn("vbuckets_taken_over", "from", node, "by", f.unreachable, "vbs", dead)
 		}
 	}
 	return true
@@ -163,9 +161,7 @@ func (f *failover) expel(ctx context.Context) bool {
 
 func (f *failover) replace(ctx context.Context) {
 	// A survivor may receive data until its streams from the failed-over nodes have ended. If it fails to end them, it counts as not answering.
-	f.ready, _ = f.ask(ctx, f.Limits.Query, f.ready, "ending streams", func(string) workercmd.Command {
-		return workercmd.EndStreams{Token: f.token, Producers: f.nodes}
-	})
+	f.ready, _ = f.sendAll(ctx, f.Limits.Query, f.ready, "ending streams", workercmd.EndStreams{Token: f.token, Producers: f.nodes})
 	l := f.poll(ctx, f.ready)
 	f.responsive = slices.Sorted(maps.Keys(l.answers))
 	if !f.noted(f.observe(ctx, l.asked, l.answers)) || !f.noted(f.dismiss(ctx, l)) || !f.noted(f.recordTakenOver(ctx, l)) {
@@ -180,7 +176,7 @@ func (f *failover) replace(ctx context.Context) {
 		return
 	}
 	for _, d := range decisions {
-		f.account(d)
+		f.addToResult(d)
 	}
 	p := l.phases(plain)
 	p.streamTimeout = streamTimeout
@@ -232,7 +228,7 @@ func (f *failover) recordTakenOver(ctx context.Context, l *poll) error {
 	})
 }
 
-// serves reports whether clients can write to a copy. The state alone proves nothing: a restarted engine may not have saved its last change.
+// serves reports whether clients can write to a copy. The state by itself proves nothing: a restarted engine may not have saved its last change.
 func (l *poll) serves(key insync.Key) bool {
 	return l.answers[key.Node].Admits && l.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
@@ -262,7 +258,7 @@ func (f *failover) decide(l *poll, vb uint16) FailoverDecision {
 	return DecideFailover(c)
 }
 
-func (f *failover) account(d FailoverDecision) {
+func (f *failover) addToResult(d FailoverDecision) {
 	switch {
 	case d.Hold != nil && d.Hold.Why == NotConcerned:
 	case d.Hold != nil:
@@ -298,15 +294,14 @@ func (f *failover) demote(ctx context.Context, p *phases) {
 		}
 		return struct{}{}, f.Workers.Demote(ctx, f.bucket, node, lost)
 	})
-	maps.DeleteFunc(f.stopped, func(node string, _ *workercmd.Block) bool { return failed[node] != nil })
+	maps.DeleteFunc(f.blocked, func(node string, _ *workercmd.Block) bool { return failed[node] != nil })
 }
 
 // end releases the bucket. Nodes that no chain names any more are removed from its servers.
 func (f *failover) end(ctx context.Context) {
 	f.release(ctx)
 	_, err := f.Maps.UpdateClaimed(ctx, f.bucket, f.token.Epoch, func(d *store.BucketDoc) error {
-		named := d.Map.Nodes()
-		gone := lists.Keep(f.nodes, func(node string) bool { return !slices.Contains(named, node) })
+		gone := lists.Exclude(f.nodes, d.Map.Nodes()...)
 		d.Servers = lists.Exclude(d.Servers, gone...)
 		if d.Target != nil {
 			d.Target = vbmap.Failover(d.Target, gone...)
@@ -317,23 +312,23 @@ func (f *failover) end(ctx context.Context) {
 	f.Maps.Publish(ctx, f.bucket)
 }
 
-// checkLimit is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
-const checkLimit = 2 * time.Second
+// checkTimeout is how long a check waits for nodes that should be up. A failover must not wait for a node that has just frozen.
+const checkTimeout = 2 * time.Second
 
-// surveys is the maximum number of polls in a check. A replica that has caught up is only recognised at the next poll.
-const surveys = 3
+// maxCheckPolls is the maximum number of polls in a check. A replica that has caught up is only recognised at the next poll.
+const maxCheckPolls = 3
 
-// survey polls the survivors, and repeats the poll while it finds a possible loss.
-func (f *failover) survey(ctx context.Context, survivors []string) (l *poll, err error) {
+// pollSurvivors repeats its poll while it finds a possible loss.
+func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (l *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {
-		l = f.pollOf(f.now(), f.queryWithin(ctx, checkLimit, survivors))
+		l = f.pollOf(f.now(), f.queryWithin(ctx, checkTimeout, survivors))
 		_ = f.recheck(ctx, l.answers) // the vbuckets that need these nodes are reported as held
 		if err := f.observe(ctx, l.asked, l.answers); err != nil {
 			return nil, err
 		}
 		f.run.result.Losses = append(f.known.WithoutNodes(f.nodes, f.doc.Map, l.answered), insync.TakenOver(f.doc, f.nodes, l.serves)...)
-		if len(f.run.result.Losses) == 0 || attempt == surveys {
+		if len(f.run.result.Losses) == 0 || attempt == maxCheckPolls {
 			return l, nil
 		}
 		// A rebalance may have changed chains meanwhile, and deleted their old copies.

@@ -43,7 +43,7 @@ func (claimedMaps) Claim(context.Context, string, uint64) error            { ret
 func (m claimedMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.doc, nil }
 
 // A takeover by the lost node could still make it active after the others have been asked who is.
-func TestTakeoversOfANodeOutOfReachEndBeforeAnybodyIsAsked(t *testing.T) {
+func TestTakeoversByAnUnreachableNodeEndBeforeTheSurvivorsArePolled(t *testing.T) {
 	chains := vbmap.Map{{"n1", "n2"}, {"n2", "n1"}}
 	for name, c := range map[string]struct {
 		target vbmap.Map

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
@@ -40,16 +41,11 @@ func (l *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
 }
 
 // unread returns the nodes whose failover logs a hold asks for, and that haven't been asked for them yet.
-func (l *poll) unread(vb uint16, hold *Hold) (nodes []string) {
+func (l *poll) unread(vb uint16, hold *Hold) []string {
 	if !hold.NeedsHistory() {
 		return nil
 	}
-	for _, node := range hold.Nodes {
-		if _, known := l.histories[insync.Key{VB: vb, Node: node}]; !known {
-			nodes = append(nodes, node)
-		}
-	}
-	return nodes
+	return lists.Keep(hold.Nodes, func(node string) bool { _, known := l.histories[insync.Key{VB: vb, Node: node}]; return !known })
 }
 
 // addHistories reads the failover logs of some vbuckets on each node. A log that can't be read is empty.
@@ -93,7 +89,7 @@ func (l *poll) addHistory(key insync.Key, history workercmd.History) {
 const parallelHistories = 256
 
 // readHistories returns one history for each vbucket, which has no entries if the node has refused. If the node stops answering, the error says
-// so and the remaining histories are empty. The first is read alone, so that a node that hangs isn't sent hundreds of requests.
+// so and the remaining histories are empty. The first is read before the others, so that a node that hangs isn't sent hundreds of requests.
 func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]workercmd.History, error) {
 	histories := make([]workercmd.History, len(vbs))
 	group, answering := errgroup.WithContext(context.WithoutCancel(ctx))
@@ -102,12 +98,12 @@ func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]w
 		if err := context.Cause(answering); err != nil {
 			return err
 		}
-		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: vbs[i]})
+		history, err := ask[workercmd.History](ctx, r, node, workercmd.ReadHistory{VB: vbs[i]})
 		if unanswered(err) {
 			return err
 		}
 		if err == nil {
-			histories[i], _ = value.(workercmd.History)
+			histories[i] = history
 		}
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -90,8 +91,7 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 		return nil, err
 	}
 	continues, _ := engineconn.Each(slices.Sorted(maps.Keys(branches)), func(node string) (bool, error) {
-		value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.ReadHistory{VB: branches[node].VB})
-		history, _ := value.(workercmd.History)
+		history, err := ask[workercmd.History](ctx, r, node, workercmd.ReadHistory{VB: branches[node].VB})
 		return slices.ContainsFunc(history.Entries, func(e kv.FailoverEntry) bool { return e.UUID == branches[node].UUID }), err
 	})
 	newest, failed := engineconn.Each(aged, func(node string) (time.Time, error) { return r.Workers.Newest(ctx, r.bucket, node) })
@@ -109,22 +109,20 @@ func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copie
 	return newest, nil
 }
 
-// confirmPauses are the pauses before the polls of [run.confirm]. While clients write, it takes two polls to see that a replica has caught up:
+// confirmDelays are the delays before the polls of [run.confirm]. While clients write, it takes two polls to see that a replica has caught up:
 // one reads the active's seqno, and the next finds that the replica has reached it.
-var confirmPauses = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
+var confirmDelays = []time.Duration{0, 0, 0, 20 * time.Millisecond, 200 * time.Millisecond}
 
 // confirm polls again after a change, because the next failover may be refused until the tracker has seen its effects. It only waits between polls
 // if a proof is about to complete, and leaves the rest to the next janitor run. A node that doesn't answer is not asked again.
 func (r *run) confirm(ctx context.Context, nodes []string, timeout time.Duration, changed bool) {
 	var answers map[string]workercmd.Copies
 	err := r.update(ctx, func(*insync.Tracker) {}) // r.known is from before the change
-	for _, pause := range confirmPauses {
-		if err != nil || pause == 0 && !changed && !r.known.Unsettled() || pause > 0 && !r.known.Proving(r.doc.Map, answers) {
+	for _, delay := range confirmDelays {
+		if err != nil || delay == 0 && !changed && !r.known.Unsettled() || delay > 0 && !r.known.Proving(r.doc.Map, answers) {
 			break
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !timing.Sleep(ctx, delay) {
 			return
 		}
 		asked := r.now()

@@ -87,14 +87,14 @@ func (l *poll) caseOf(vb uint16) Case {
 		if l.silent[node] != nil {
 			continue
 		}
-		is := answer.Copies[vb]
+		key, is := insync.Key{VB: vb, Node: node}, answer.Copies[vb]
 		own := Copy{
 			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.HighPrepared, Visible: is.Visible, UUID: is.UUID,
-			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[insync.Key{VB: vb, Node: node}],
+			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[key],
 			Serves: answer.Admits && is.State == mcbp.VBucketActive,
 		}
 		if l.known != nil {
-			own.Loaded, own.Unadmitted = l.known.Unadmitted(insync.Key{VB: vb, Node: node})
+			own.Loaded, own.Unadmitted = l.known.Unadmitted(key)
 		}
 		if own.Unadmitted && l.known.Lacks(vb, c.Chain, lists.Exclude(c.Chain, node)) == nil {
 			c.Replaceable = append(c.Replaceable, node)
@@ -139,7 +139,7 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 	}
 	for _, node := range joining {
 		if err := l.silent[node]; err != nil {
-			return nil, &Failed{Doing: "query", Nodes: engineconn.Failed{node: err}}
+			return nil, engineconn.NodesError("query", engineconn.Failed{node: err})
 		}
 	}
 	return changes, r.track(ctx, doc, func(t *insync.Tracker) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -32,7 +33,7 @@ func silentOnHistory(silent string, asked *atomic.Int32) askWorkers {
 	}
 }
 
-func TestANodeThatFreezesBetweenTwoQuestionsIsAskedOnce(t *testing.T) {
+func TestANodeThatFreezesBetweenTwoQueriesIsAskedOnce(t *testing.T) {
 	for _, silent := range []string{"n1", "n2"} {
 		var asked atomic.Int32
 		chain := vbmap.Chain{"n1", "n2"}
@@ -50,9 +51,10 @@ func TestANodeThatFreezesWhileItJoinsIsNotReadmitted(t *testing.T) {
 	chain := vbmap.Chain{"n1", vbmap.Undefined}
 	r := begun(silentOnHistory("n2", &asked), chain, chain, chain)
 	_, err := r.Readmit(t.Context(), r.doc, []string{"n2"})
-	var failed *Failed
+	var failed *cluster.NodesError
 	require.ErrorAs(t, err, &failed)
-	assert.Contains(t, failed.Nodes, "n2")
+	require.Len(t, failed.Failed, 1)
+	assert.Equal(t, "n2", failed.Failed[0].Node)
 	assert.EqualValues(t, 1, asked.Load())
 }
 

@@ -11,28 +11,24 @@ import (
 // disk, even if the copy has more in memory. According to that failover log, a node that is added back seems to have writes that no other node
 // has. The manager remembers the real seqno as long as it runs. A later manager doesn't know it, and keeps such copies.
 type Promotions struct {
-	mu sync.Mutex
-	of map[string]map[uint16]kv.FailoverEntry // the last branch of each vbucket that began too early, by bucket
+	// branches has a kv.FailoverEntry for each [bucketVB]: the last branch that began too early.
+	branches sync.Map
+}
+
+type bucketVB struct {
+	bucket string
+	vb     uint16
 }
 
 // Remember records a branch, with the seqno where it really began.
 func (p *Promotions) Remember(bucket string, vb uint16, branch kv.FailoverEntry) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.of == nil {
-		p.of = map[string]map[uint16]kv.FailoverEntry{}
-	}
-	if p.of[bucket] == nil {
-		p.of[bucket] = map[uint16]kv.FailoverEntry{}
-	}
-	p.of[bucket][vb] = branch
+	p.branches.Store(bucketVB{bucket, vb}, branch)
 }
 
 // Corrected returns log with the real start seqno of the remembered branch, capped at the start of the next branch.
 func (p *Promotions) Corrected(bucket string, vb uint16, log []kv.FailoverEntry) []kv.FailoverEntry {
-	p.mu.Lock()
-	branch, known := p.of[bucket][vb]
-	p.mu.Unlock()
+	value, known := p.branches.Load(bucketVB{bucket, vb})
+	branch, _ := value.(kv.FailoverEntry)
 	i := slices.IndexFunc(log, func(e kv.FailoverEntry) bool { return e.UUID == branch.UUID })
 	if !known || i < 0 || log[i].Seqno >= branch.Seqno {
 		return log

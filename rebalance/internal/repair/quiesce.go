@@ -17,8 +17,8 @@ import (
 
 // A node that is failed over may still be alive. Cutting it off at once would lose its last plain writes. Durable writes would survive, because the
 // new active commits them again. But the old active's own commits would be at seqnos that no other node has, and would look like lost writes
-// forever. So the node first stops taking stores, and its replicas get a moment to catch up. It still serves deletes and touches, which then fare like
-// the writes of a node that is cut off.
+// forever. So the node first stops taking stores, and its replicas get a moment to catch up. It still serves deletes and touches, which may then be lost,
+// like the writes of a node that is cut off.
 
 // findSlow finds the nodes that must not be quiesced. A slow node might block clients without confirming that it has, and would then stop serving
 // vbuckets that are held for a silent survivor. Call findSlow before stopping the nodes' workers, after which they miss every poll.
@@ -30,37 +30,37 @@ func (f *failover) findSlow() {
 
 // quiesce blocks writes on the nodes being failed over, and waits for their replicas to catch up. It skips dead and hung nodes.
 func (f *failover) quiesce(ctx context.Context) {
-	f.silent = lists.Union(f.beyond, lists.Keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
+	f.silent = lists.Union(f.unreachable, lists.Keep(f.nodes, func(node string) bool { return !f.Workers.Heard(node) }))
 	serving := lists.Keep(lists.Exclude(f.nodes, lists.Union(f.silent, f.slow)...), func(node string) bool {
 		return slices.ContainsFunc(f.doc.Map, func(chain vbmap.Chain) bool { return chain.Active() == node })
 	})
-	stopped, failed := engineconn.Each(serving, func(node string) (*workercmd.Block, error) {
-		var last arrivals
+	blocked, failed := engineconn.Each(serving, func(node string) (*workercmd.Block, error) {
+		var progress catchUp
 		block, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
-			others := f.queryWithin(ctx, stalled, f.ready)
-			return last.over(time.Now(), lacking(f.doc.Map, node, actives, others))
+			others := f.queryWithin(ctx, stallTimeout, f.ready)
+			return progress.done(time.Now(), lacking(f.doc.Map, node, actives, others))
 		})
 		if block != nil {
 			err = nil // comparing the copies will show whether everything has arrived
 		}
 		return block, err
 	})
-	maps.DeleteFunc(stopped, func(_ string, block *workercmd.Block) bool { return block == nil })
-	f.stopped = stopped
+	maps.DeleteFunc(blocked, func(_ string, block *workercmd.Block) bool { return block == nil })
+	f.blocked = blocked
 	f.silent = append(f.silent, lists.Keep(serving, func(node string) bool { return errors.Is(failed[node], context.DeadlineExceeded) })...)
 }
 
 // admit lets clients back in on the quiesced nodes, which either serve vbuckets that got no new active, or redirect clients. It publishes the new
 // map first, because a node gets no more maps once it is removed from the bucket's servers.
 func (f *failover) admit(ctx context.Context) {
-	if len(f.stopped) == 0 {
+	if len(f.blocked) == 0 {
 		return
 	}
-	told, cancel := context.WithTimeout(ctx, stalled)
-	f.Maps.Publish(told, f.bucket)
+	publishing, cancel := context.WithTimeout(ctx, stallTimeout)
+	f.Maps.Publish(publishing, f.bucket)
 	cancel()
-	_, failed := engineconn.Each(slices.Sorted(maps.Keys(f.stopped)), func(node string) (struct{}, error) {
-		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node, *f.stopped[node])
+	_, failed := engineconn.Each(slices.Sorted(maps.Keys(f.blocked)), func(node string) (struct{}, error) {
+		return struct{}{}, f.Workers.Admit(ctx, f.bucket, node, *f.blocked[node])
 	})
 	if len(failed) > 0 {
 		f.log("failover").Info("clients_not_admitted_again", "err", failed)
@@ -101,19 +101,19 @@ func undecided(active kv.VBucketInfo) bool {
 		durable && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
 }
 
-// stalled is how long to wait for replicas that make no progress. It is shorter than the timeout for quiescing.
-const stalled = time.Second
+// stallTimeout is how long to wait for replicas that make no progress. It is shorter than the timeout for quiescing.
+const stallTimeout = time.Second
 
-// arrivals tracks the progress of replicas: the lowest count of missing changes so far, and when it was reached.
-type arrivals struct {
+// catchUp tracks the progress of replicas: the lowest count of missing changes so far, and when it was reached.
+type catchUp struct {
 	least uint64
 	since time.Time
 }
 
-// over reports whether there is nothing more to wait for.
-func (a *arrivals) over(now time.Time, lacking uint64) bool {
-	if a.since.IsZero() || lacking < a.least {
-		a.least, a.since = lacking, now
+// done reports whether there is nothing more to wait for.
+func (c *catchUp) done(now time.Time, lacking uint64) bool {
+	if c.since.IsZero() || lacking < c.least {
+		c.least, c.since = lacking, now
 	}
-	return lacking == 0 || now.Sub(a.since) >= stalled
+	return lacking == 0 || now.Sub(c.since) >= stallTimeout
 }

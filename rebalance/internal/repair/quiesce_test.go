@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestWhatTheOthersLackOfANodeThatIsFailedOver(t *testing.T) {
+func TestQuiescingCountsTheChangesThatNoReplicaHas(t *testing.T) {
 	active := func(high, prepared, completed, persisted uint64) kv.VBucketInfo {
 		return kv.VBucketInfo{
 			State: mcbp.VBucketActive, HighSeqno: high, HighPreparedSeqno: prepared, HighCompletedSeqno: completed, PersistedSeqno: persisted,
@@ -24,14 +24,14 @@ func TestWhatTheOthersLackOfANodeThatIsFailedOver(t *testing.T) {
 		n1, n2 uint64
 		want   uint64
 	}{
-		"all is there":                           {active(100, 0, 0, 40), 100, 90, 0},
-		"the best replica counts":                {active(100, 0, 0, 40), 90, 97, 3},
-		"more has arrived since the active said": {active(100, 0, 0, 40), 103, 0, 0},
-		"a durable write is undecided":           {active(100, 100, 98, 100), 100, 100, 1},
-		"it has to be on disk first":             {active(100, 98, 98, 99), 100, 100, 1},
-		"it cannot be on disk":                   {active(100, 98, 98, 0), 100, 100, 0},
-		"nobody is sent anything":                {active(100, 100, 98, 100), 0, 0, 0},
-		"it is not active any more":              {kv.VBucketInfo{State: mcbp.VBucketDead, HighSeqno: 100}, 90, 90, 0},
+		"all is there":                               {active(100, 0, 0, 40), 100, 90, 0},
+		"the best replica counts":                    {active(100, 0, 0, 40), 90, 97, 3},
+		"more has arrived since the active answered": {active(100, 0, 0, 40), 103, 0, 0},
+		"a durable write is undecided":               {active(100, 100, 98, 100), 100, 100, 1},
+		"it has to be on disk first":                 {active(100, 98, 98, 99), 100, 100, 1},
+		"it cannot be on disk":                       {active(100, 98, 98, 0), 100, 100, 0},
+		"nobody is sent anything":                    {active(100, 100, 98, 100), 0, 0, 0},
+		"it is not active any more":                  {kv.VBucketInfo{State: mcbp.VBucketDead, HighSeqno: 100}, 90, 90, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			others := map[string]workercmd.Copies{}
@@ -49,12 +49,12 @@ func TestWhatTheOthersLackOfANodeThatIsFailedOver(t *testing.T) {
 	}
 }
 
-func TestArrivalsAreWaitedForOnlyWhileTheyCome(t *testing.T) {
+func TestQuiescingWaitsOnlyWhileReplicasMakeProgress(t *testing.T) {
 	start := time.Unix(0, 0)
-	var a arrivals
-	assert.False(t, a.over(start, 10))
-	assert.False(t, a.over(start.Add(stalled-1), 9))
-	assert.False(t, a.over(start.Add(2*stalled-2), 9))
-	assert.True(t, a.over(start.Add(2*stalled-1), 9), "nothing has come for too long")
-	assert.True(t, a.over(start.Add(2*stalled-1), 0), "all is there")
+	var a catchUp
+	assert.False(t, a.done(start, 10))
+	assert.False(t, a.done(start.Add(stallTimeout-1), 9))
+	assert.False(t, a.done(start.Add(2*stallTimeout-2), 9))
+	assert.True(t, a.done(start.Add(2*stallTimeout-1), 9), "nothing has come for too long")
+	assert.True(t, a.done(start.Add(2*stallTimeout-1), 0), "all is there")
 }

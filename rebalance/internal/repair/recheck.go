@@ -22,7 +22,7 @@ func (r *run) recheck(ctx context.Context, answers map[string]workercmd.Copies) 
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
 	_, failed := engineconn.Each(r.lostProducers(answers), func(node string) (any, error) {
-		_, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, workercmd.Query{})
+		err := r.send(ctx, r.Limits.Query, node, workercmd.Query{})
 		if ctx.Err() != nil {
 			err = nil
 		}

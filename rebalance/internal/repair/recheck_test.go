@@ -27,7 +27,7 @@ func TestAReplicaStaysInSyncIfItsActiveDiesDuringAPoll(t *testing.T) {
 			return nil
 		},
 		"check": func(ctx context.Context, r *run) error {
-			_, err := (&failover{run: r}).survey(ctx, r.ready)
+			_, err := (&failover{run: r}).pollSurvivors(ctx, r.ready)
 			return err
 		},
 	}

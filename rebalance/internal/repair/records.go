@@ -30,8 +30,8 @@ func (r *Repairer) record(bucket string) *record {
 	return found.(*record)
 }
 
-// setAside is the suffix of the key under which an unreadable record is kept for diagnosis. No bucket name contains a slash.
-const setAside = "/unreadable"
+// unreadableSuffix ends the key under which an unreadable record is kept for diagnosis. No bucket name contains a slash.
+const unreadableSuffix = "/unreadable"
 
 // track calls f with the tracker of a bucket. On success, the facts that f has changed are in the store.
 func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
@@ -46,7 +46,7 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 		tracker, err := insync.Load(doc, value)
 		if err != nil {
 			r.Log.Error("gaps_unreadable", "part", "janitor", "bucket", doc.Name, "err", err)
-			if err := r.Maps.KeepGaps(ctx, doc.Name+setAside, value); err != nil {
+			if err := r.Maps.KeepGaps(ctx, doc.Name+unreadableSuffix, value); err != nil {
 				return err
 			}
 		}
@@ -62,8 +62,9 @@ func (r *Repairer) store(ctx context.Context, bucket string, record *record) err
 	value, err := record.tracker.TakeRecord(record.uuid)
 	if value != nil {
 		record.version++
-		writing, cancel := withGrace(ctx)
+		writing, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		defer cancel()
+		defer context.AfterFunc(ctx, func() { time.AfterFunc(writeGrace, cancel) })()
 		err = r.Maps.KeepGaps(writing, bucket, value)
 	}
 	if err != nil {
@@ -76,23 +77,10 @@ func (r *Repairer) store(ctx context.Context, bucket string, record *record) err
 // failover that has interrupted the run may then be refused.
 const writeGrace = time.Second
 
-// withGrace returns a context that ends [writeGrace] after another one.
-func withGrace(ctx context.Context) (context.Context, context.CancelFunc) {
-	graced, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() {
-		select {
-		case <-time.After(writeGrace):
-			cancel()
-		case <-graced.Done():
-		}
-	})
-	return graced, func() { stop(); cancel() }
-}
-
 // Forget drops the record of a bucket whose documents have been deleted.
 func (r *Repairer) Forget(ctx context.Context, bucket string) error {
 	defer r.records.Delete(bucket)
-	return errors.Join(r.Maps.KeepGaps(ctx, bucket, nil), r.Maps.KeepGaps(ctx, bucket+setAside, nil))
+	return errors.Join(r.Maps.KeepGaps(ctx, bucket, nil), r.Maps.KeepGaps(ctx, bucket+unreadableSuffix, nil))
 }
 
 // Emptied is [insync.Tracker.Emptied].

@@ -58,8 +58,8 @@ type Workers interface {
 	Admit(ctx context.Context, bucket, node string, block workercmd.Block) error
 	// Newest returns when the newest change in a node's active copies was made, zero if it has none. The node has to open every file for that.
 	Newest(ctx context.Context, bucket, node string) (time.Time, error)
-	// Ask sends a command to a worker and returns the answer. It waits at least for limit.
-	Ask(ctx context.Context, limit time.Duration, bucket, node string, c workercmd.Command) (any, error)
+	// Ask sends a command to a worker and returns the answer. It waits at least for timeout.
+	Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error)
 }
 
 // Maps gives access to the documents of the buckets.
@@ -80,7 +80,7 @@ type Maps interface {
 	KeepGaps(ctx context.Context, bucket string, value []byte) error
 }
 
-// Limits are how long workers may take to begin or end an epoch, to answer a query, and to change all copies of a bucket.
+// Limits are the timeouts for beginning or ending an epoch, for a query, and for changing all copies of a bucket.
 type Limits struct{ Prepare, Query, Apply time.Duration }
 
 // Repairer brings the copies of buckets back in line with their maps. It may be used for several buckets concurrently.
@@ -105,7 +105,7 @@ type Result struct {
 	Chains, States, Deletions, Streams int
 	// CatchingUp counts the replicas that have answered and are not in sync, although their active serves clients.
 	CatchingUp int
-	// Held has the vbuckets that were left alone, and why.
+	// Held has the vbuckets that could not be changed safely, and why.
 	Held map[uint16]*Hold
 	// Kept and Discarded have the nodes for each vbucket, as in [Decision].
 	Kept, Discarded map[uint16][]string
@@ -113,20 +113,9 @@ type Result struct {
 	KeptChanges, DiscardedChanges cluster.Divergence
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
-	// Problems are errors that affect the whole bucket, and errors of type [*Failed].
+	// Problems are errors that affect the whole bucket, and a *[cluster.NodesError] for each step that failed on some nodes.
 	Problems []error
 }
-
-// Failed is an operation that failed on some nodes.
-type Failed struct {
-	Doing string
-	Nodes engineconn.Failed
-}
-
-func (f *Failed) Error() string { return f.Doing + " failed: " + f.Nodes.Error() }
-
-// Unwrap returns the errors by node.
-func (f *Failed) Unwrap() error { return f.Nodes }
 
 // run is the work on one bucket in one epoch.
 type run struct {
@@ -136,7 +125,7 @@ type run struct {
 
 	doc   store.BucketDoc
 	token workercmd.Token
-	// ready are the servers that serve the epoch.
+	// ready are the servers that are prepared for the epoch.
 	ready []string
 	// unfenced are the nodes on which an abandoned takeover may still complete, by vbucket.
 	unfenced map[uint16][]string
@@ -150,8 +139,8 @@ type run struct {
 	forecast bool
 	// checking means that this is the check before a failover: no streams have been ended yet, so all links should work.
 	checking bool
-	// recounted means that the run has had its one extra round for reinstating excluded replicas. The rest wait for the next run.
-	recounted bool
+	// reinstating means that the run has had its one extra round for reinstating excluded replicas. The rest wait for the next run.
+	reinstating bool
 	// admitted means that the run has let clients in on a node.
 	admitted bool
 	options  Options
@@ -180,27 +169,34 @@ func (r *run) log(part string) *slog.Logger {
 	return r.Log.With("part", part, "bucket", r.bucket, "epoch", r.token.Epoch)
 }
 
-// each calls f for all nodes at once, and records where it failed.
-func each[T any](r *run, nodes []string, doing string, f func(node string) (T, error)) (map[string]T, engineconn.Failed) {
-	values, failed := engineconn.Each(nodes, f)
-	r.note(doing, failed)
-	return values, failed
-}
-
+// note records the nodes on which a step has failed, if there are any.
 func (r *run) note(doing string, failed engineconn.Failed) {
-	if len(failed) > 0 {
-		r.failed(&Failed{Doing: doing, Nodes: failed})
-	}
+	r.noted(engineconn.NodesError(doing, failed))
 }
 
-// ask sends each node its command, and returns the nodes that carried it out.
-func (r *run) ask(
-	ctx context.Context, limit time.Duration, nodes []string, doing string, command func(node string) workercmd.Command,
-) (done []string, failed engineconn.Failed) {
-	values, failed := each(r, nodes, doing, func(node string) (any, error) {
-		return r.Workers.Ask(ctx, limit, r.bucket, node, command(node))
-	})
-	return slices.Sorted(maps.Keys(values)), failed
+// each calls f for all nodes at once, and records the failures. done is sorted.
+func (r *run) each(nodes []string, doing string, f func(node string) error) (done []string, failed engineconn.Failed) {
+	succeeded, failed := engineconn.Each(nodes, func(node string) (any, error) { return nil, f(node) })
+	r.note(doing, failed)
+	return slices.Sorted(maps.Keys(succeeded)), failed
+}
+
+// send runs a command on a node's worker, and discards the answer.
+func (r *run) send(ctx context.Context, timeout time.Duration, node string, c workercmd.Command) error {
+	_, err := r.Workers.Ask(ctx, timeout, r.bucket, node, c)
+	return err
+}
+
+// sendAll runs the same command on all nodes at once, and records the failures.
+func (r *run) sendAll(ctx context.Context, timeout time.Duration, nodes []string, doing string, c workercmd.Command) (done []string, failed engineconn.Failed) {
+	return r.each(nodes, doing, func(node string) error { return r.send(ctx, timeout, node, c) })
+}
+
+// ask runs a command on a node's worker within the query timeout, and returns the answer.
+func ask[T any](ctx context.Context, r *run, node string, c workercmd.Command) (T, error) {
+	value, err := r.Workers.Ask(ctx, r.Limits.Query, r.bucket, node, c)
+	answer, _ := value.(T)
+	return answer, err
 }
 
 // claim takes a new epoch, which fences out earlier runs on the bucket.
@@ -224,18 +220,14 @@ func (r *run) claim(ctx context.Context, owner string) error {
 }
 
 func (r *run) start(ctx context.Context, servers []string) engineconn.Failed {
-	_, failed := each(r, servers, "starting", func(node string) (struct{}, error) {
-		return struct{}{}, r.Workers.Start(ctx, r.bucket, node)
-	})
+	_, failed := r.each(servers, "starting", func(node string) error { return r.Workers.Start(ctx, r.bucket, node) })
 	return failed
 }
 
 // prepare brings servers into the epoch. Where that fails, nothing is changed on the server, and vbuckets that depend on it are
-// left alone.
+// held.
 func (r *run) prepare(ctx context.Context, servers []string) {
-	ready, failed := r.ask(ctx, r.Limits.Prepare, servers, "preparing", func(string) workercmd.Command {
-		return workercmd.Prepare{Epoch: r.token.Epoch}
-	})
+	ready, failed := r.sendAll(ctx, r.Limits.Prepare, servers, "preparing", workercmd.Prepare{Epoch: r.token.Epoch})
 	r.ready, r.unfenced = ready, map[uint16][]string{}
 	for _, node := range slices.Sorted(maps.Keys(failed)) {
 		var takeovers *dcp.UnfencedError
@@ -248,7 +240,7 @@ func (r *run) prepare(ctx context.Context, servers []string) {
 }
 
 func (r *run) release(ctx context.Context) {
-	_, _ = r.ask(ctx, r.Limits.Prepare, r.ready, "releasing", func(string) workercmd.Command { return workercmd.Release{Token: r.token} })
+	_, _ = r.sendAll(ctx, r.Limits.Prepare, r.ready, "releasing", workercmd.Release{Token: r.token})
 }
 
 // commit records the decisions in the tracker, and then stores the changed chains. It runs before any action.

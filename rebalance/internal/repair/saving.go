@@ -9,6 +9,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/diverged"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -63,8 +64,7 @@ func (l *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (s
 			delete(command.Retain, tail.VB)
 			command.States = append(command.States, workercmd.CopyState{VB: tail.VB, State: state})
 		}
-		_, err := l.Workers.Ask(ctx, l.Limits.Apply, l.bucket, node, command)
-		return err
+		return l.send(ctx, l.Limits.Apply, node, command)
 	}
 	if saved, err = diverged.Save(ctx, l.Saver, l.doc, diverged.Node{Name: node, Copies: answer.Copies, SetState: setState}, tails); err != nil {
 		return false, fmt.Errorf("the changes that only %s has in %q can't be saved: %w", node, l.bucket, err)
@@ -87,7 +87,7 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 	defer run.release(ctx)
 	l := run.poll(ctx, lists.Union(run.doc.Servers, []string{node}))
 	if problems := run.result.Problems; len(problems) > 0 {
-		return PublicError(problems[0])
+		return problems[0]
 	}
 	differs := make([]bool, len(run.doc.Map))
 	l.decideEach(ctx, func(vb uint16) *Hold {
@@ -99,7 +99,7 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 		return &Hold{Why: HistoryNeeded, Nodes: []string{active, node}}
 	})
 	if len(l.silent) > 0 {
-		return PublicError(&Failed{Doing: "query", Nodes: l.silent})
+		return engineconn.NodesError("query", l.silent)
 	}
 	var tails []workercmd.Tail
 	for vb, chain := range run.doc.Map {

@@ -19,7 +19,7 @@ import (
 // This exploration runs the production code of the janitor, the failover, moves and a node's return one step at a time. A step is a write to
 // the store, or a command to an engine or agent. Between any two steps, a client may write, replicas may catch up, and there may be a fault:
 //
-//   - A machine is cut off. Those that are can still reach each other, and clients reach all.
+//   - A machine is cut off. Such machines can still reach each other, and clients reach all machines.
 //   - The manager can't reach a machine, or the replications into a machine hang.
 //   - An engine, an agent or the manager dies. The next manager only has the store.
 //   - A read or a step fails, or a step takes effect although its answer is lost, or takes effect later.
@@ -103,9 +103,9 @@ type state struct {
 	world
 	manager *point
 	left    budget
-	// lost is the node that the only fault since the last complete failover has struck. calm means that there has been no such fault.
-	lost string
-	calm bool
+	// lost is the node that the only fault since the last complete failover has struck. faultFree means that there has been no such fault.
+	lost      string
+	faultFree bool
 	// lagged means that a write has been acknowledged before all replicas had it.
 	lagged bool
 }
@@ -172,7 +172,7 @@ func (x *explorer) after(before *state, e event, change func(s *state)) state {
 	}
 	if e.fault {
 		s.left.faults--
-		s.lost, s.calm = "", false
+		s.lost, s.faultFree = "", false
 	}
 	change(&s)
 	for {
@@ -183,7 +183,7 @@ func (x *explorer) after(before *state, e event, change func(s *state)) state {
 		x.execute(&s, s.manager.pending[i])
 	}
 	if s.failedOver != before.failedOver { // a chain is about to change, which is as good as a fault
-		s.calm = false
+		s.faultFree = false
 	}
 	if s.manager != before.manager && len(s.manager.pending) == 0 && s.manager.beginning != nil && s.manager.kind == "failover" {
 		s.failoverEnded()
@@ -204,7 +204,7 @@ func (s *state) failoverEnded() {
 	if !conflict && strings.Contains(s.chain, s.lost) && len(without(s.chain, "-")) > 1 {
 		s.broken = overcautious
 	}
-	s.lost, s.calm = "", s.manager.succeeded && !s.lagged && s.target == ""
+	s.lost, s.faultFree = "", s.manager.succeeded && !s.lagged && s.target == ""
 }
 
 func (x *explorer) execute(s *state, r request) {
@@ -289,7 +289,8 @@ func (x *explorer) traffic(s *state, try attempt) {
 	for i := range s.nodes {
 		node, n := nodeNames[i:i+1], &s.nodes[i]
 		behind = behind || n.live && s.receives(node, n.wanted) && n.high() < s.node(n.wanted).high()
-		try(n.late.verb != "" && (x.involves(s, node) || n.late.verb == "take over" && x.involves(s, n.late.nodes)), event{what: "NODE: COMMAND arrives", node: node, command: n.late}, func(s *state) { s.arrive(node) })
+		mayArrive := n.late.verb != "" && (x.involves(s, node) || n.late.verb == "take over" && x.involves(s, n.late.nodes))
+		try(mayArrive, event{what: "NODE: COMMAND arrives", node: node, command: n.late}, func(s *state) { s.arrive(node) })
 		mayTouch := s.left.touches > 0 && n.up && !n.admits && n.state == mcbp.VBucketActive && !s.anyHas(touch)
 		try(mayTouch && x.involves(s, node), event{what: "a document is touched on NODE", node: node}, func(s *state) {
 			s.left.touches--
@@ -320,7 +321,7 @@ func (x *explorer) faults(s *state, try attempt) {
 	if s.left.faults == 0 {
 		return
 	}
-	calm := s.calm
+	faultFree := s.faultFree
 	try(true, event{what: "another manager takes over", fault: true}, func(s *state) { s.manager = &point{} })
 	for _, node := range listOf(x.chain + x.spare) {
 		n := s.node(node)
@@ -329,7 +330,7 @@ func (x *explorer) faults(s *state, try attempt) {
 		}
 		strike := func(possible bool, what string, loses bool, change func(s *state, n *machine)) {
 			try(possible, event{what: what, node: node, fault: true}, func(s *state) {
-				if change(s, s.node(node)); loses && calm {
+				if change(s, s.node(node)); loses && faultFree {
 					s.lost = node
 				}
 			})
@@ -429,7 +430,7 @@ func (x *explorer) firstState(t *testing.T, left budget) state {
 	x.follow(t, &s, "time passes", "begin janitor")
 	x.follow(t, &s, x.before...)
 	s.left, s.lost = left, ""
-	s.calm = x.scene.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover" // the other scenes begin with a node that is or was in trouble
+	s.faultFree = x.scene.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover" // the other scenes begin with a node that is or was in trouble
 	if x.first.kind != "" {
 		s.left.operations--
 		s = x.after(&s, event{}, func(s *state) { s.manager = x.begin(s.manager, x.first, &s.world) })
@@ -449,8 +450,8 @@ type passage struct {
 	after *state
 }
 
-// tell returns a story. It leaves out the steps that have gone well without changing anything.
-func tell(story []passage) string {
+// formatStory returns a story as text. It leaves out the steps that have gone well without changing anything.
+func formatStory(story []passage) string {
 	var text strings.Builder
 	for i, p := range story {
 		if p.write != "" {
@@ -476,7 +477,7 @@ func (x *explorer) search(t *testing.T, first *state) int {
 		}
 		seen[key], story = s.left.operations+1, append(story, passage{e, s})
 		if s.broken != "" {
-			t.Fatalf("%s: %s", s.broken, tell(story))
+			t.Fatalf("%s: %s", s.broken, formatStory(story))
 		}
 		writes := x.writes(s)
 		x.successors(s, func(e event, change func(*state)) {
@@ -543,7 +544,7 @@ func TestRandomStepsWithManyFaults(t *testing.T) {
 				}
 				s = new(x.after(s, chosen, next))
 				if story = append(story, passage{chosen, s}); s.broken != "" {
-					t.Fatalf("%s: %s", s.broken, tell(story))
+					t.Fatalf("%s: %s", s.broken, formatStory(story))
 				}
 			}
 		}

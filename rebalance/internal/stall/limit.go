@@ -16,7 +16,7 @@ type Limit struct {
 	Total bool
 }
 
-// Interval is the longest time between two readings. Work that is done sooner is never read.
+// Interval is the longest time between two readings. No reading is taken of work that ends before the first one is due.
 const Interval = 5 * time.Second
 
 // Run calls work, and cancels it when it exceeds the limit. Unless work has a better error then, Run returns one that is a [context.DeadlineExceeded].

@@ -295,7 +295,7 @@ type Copies struct {
 	Load string `json:"load,omitempty"`
 	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are let in.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
-	// Addr is the node's address at the time of the question. The manager sets it.
+	// Addr is the node's address at the time of the query. The manager sets it.
 	Addr string `json:"-"`
 }
 

@@ -1,0 +1,153 @@
+package bucketworker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// read executes a command that changes nothing.
+func (a *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
+	if timeout := a.Limit(r); timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	switch r := r.(type) {
+	case workercmd.ReadSeqno:
+		node, err := a.admitted(ctx)
+		if err != nil {
+			return workercmd.Seqnos{}, err
+		}
+		info, err := node.VBucketSeqno(ctx, r.VB)
+		return workercmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
+	case workercmd.ReadBackfill:
+		connection := dcp.ConnectionName(a.node, r.Consumer, a.bucket, int(r.VB)%a.Connections)
+		estimate, err := a.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
+		return workercmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
+	case workercmd.AwaitPersisted:
+		// No deadline, because engines decide how long to wait and the move watches the progress. The wait ends with the
+		// connection or the worker.
+		err := a.nodes.persistence.wait(ctx, r.VB, r.Seqno)
+		if errors.Is(err, mcbp.StatusTemporaryFailure) {
+			return workercmd.Persisted{Again: true}, nil
+		}
+		return workercmd.Persisted{}, err
+	case workercmd.ReadDownload:
+		return a.readDownload(ctx, r.VB)
+	case workercmd.ReadDigest:
+		return a.readDigest(ctx, r)
+	case workercmd.ReadHistory:
+		return a.readHistory(ctx, r)
+	case workercmd.ReadReplication:
+		status, err := a.replications.Status(ctx)
+		return replicationOf(status, r.VB, int(r.VB)%a.Connections), err
+	case workercmd.Query:
+		return a.query(ctx, r.Items)
+	case workercmd.EndReplications:
+		return nil, a.replications.Shut(ctx)
+	case workercmd.Expel:
+		return a.expel(ctx, r)
+	}
+	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
+}
+
+// expel reads the copies' states last, when nothing changes them any more.
+func (a *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
+	if err := a.replications.Expel(ctx, r.Consumers); err != nil {
+		return workercmd.Expelled{}, err
+	}
+	copies, err := a.nodes.main.VBucketStates(ctx)
+	answer := workercmd.Expelled{}
+	for _, vb := range slices.Sorted(maps.Keys(copies)) {
+		if copies[vb].State == mcbp.VBucketDead {
+			answer.Dead = append(answer.Dead, vb)
+		}
+	}
+	return answer, err
+}
+
+// readHistory reads the log first, so that the seqnos belong to this log or a newer one.
+func (a *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
+	node, load, err := a.nodes.main.Pin(ctx)
+	if err != nil {
+		return workercmd.History{}, err
+	}
+	entries, err := node.FailoverLog(ctx, r.VB)
+	if err != nil {
+		return workercmd.History{}, err
+	}
+	now, err := node.VBucketSeqno(ctx, r.VB)
+	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines return this for a dead copy
+		err = nil
+	}
+	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared, Load: load}, err
+}
+
+func (a *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, error) {
+	if r.Data {
+		answer, err := digestOfCopy(ctx, a.nodes.main, r.VB)
+		if !engineconn.NotOffered(err) && !errors.Is(err, errNoDigest) {
+			return answer, err
+		}
+	}
+	info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+	return workercmd.Digest{High: info.High, UUID: info.UUID, Inside: info.SnapshotEnd > info.High}, err
+}
+
+var errNoDigest = errors.New("no digest")
+
+// digestOfCopy reads the node's statistic.
+func digestOfCopy(ctx context.Context, node engineconn.KV, vb uint16) (workercmd.Digest, error) {
+	stats, prefix := map[string]string{}, fmt.Sprintf("vb_%d:", vb)
+	err := node.Stats(ctx, fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { stats[strings.TrimPrefix(key, prefix)] = value })
+	if err != nil {
+		return workercmd.Digest{}, err
+	}
+	high, noHigh := strconv.ParseUint(stats["high_seqno"], 10, 64)
+	uuid, noUUID := strconv.ParseUint(stats["uuid"], 10, 64)
+	end, noEnd := strconv.ParseUint(cmp.Or(stats["snap_end"], "0"), 10, 64) // older nodes don't have it
+	if unreadable := errors.Join(noHigh, noUUID, noEnd); unreadable != nil || stats["digest"] == "" {
+		return workercmd.Digest{}, errors.Join(errNoDigest, unreadable)
+	}
+	return workercmd.Digest{High: high, UUID: uuid, Digest: stats["digest"], Inside: end > high}, nil
+}
+
+// replicationOf returns the producer of one copy, or why it has none. conn is the connection that carries the vbucket.
+func replicationOf(status dcp.Status, vb uint16, conn int) workercmd.Replication {
+	r := workercmd.Replication{Wanted: status.Desired[vb]}
+	for _, link := range status.Links {
+		if slices.Contains(link.Streams, vb) {
+			r.Producer = link.Producer
+			return r
+		}
+	}
+	if seqno, held := status.Held[vb]; held {
+		r.Problem = fmt.Sprintf("it would be rolled back to seqno %d", seqno)
+	}
+	r.RetryAt = status.KeptApart[vb]
+	for _, link := range status.Links {
+		if r.Problem != "" || r.Wanted == "" || link.Producer != r.Wanted || link.Conn != conn {
+			continue
+		}
+		if link.LastError != nil {
+			r.Problem = link.LastError.Error()
+		} else if link.State != "up" {
+			r.Problem = "the replication is " + link.State
+		}
+		if r.RetryAt.IsZero() {
+			r.RetryAt = link.RetryAt
+		}
+	}
+	return r
+}

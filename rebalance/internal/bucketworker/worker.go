@@ -1,0 +1,176 @@
+package bucketworker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// worker executes commands on the node. It runs outside the mailbox loop and does not touch the process's state.
+type worker struct {
+	Options
+	bucket, node string
+	replications Replications
+	log          *slog.Logger
+	nodes        nodeConnections
+	positions    positions
+	idle         idleDetector
+	ephemeral    ephemeralCopies
+	snapshots    snapshotTracker
+	seqnos       seqnoLister
+	answers      lastAnswer
+	first        firstReading
+}
+
+// nodeConnections are a worker's connections to its node. Persistence waits have their own, because nodes answer in order.
+type nodeConnections struct {
+	main        engineconn.KV
+	persistence *persistenceWaits
+	files       *downloads
+}
+
+// run executes a command. When fence ends, the next part of the command does not start. Requests already sent to the node are not
+// cancelled, because it may still act on them.
+func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
+	if fence.Err() != nil {
+		return nil, context.Cause(fence)
+	}
+	defer a.idle.command()()
+	if !keepsData(command) {
+		ended := a.snapshots.reset()
+		defer func() { ended(err) }()
+	}
+	if r, ok := command.(workercmd.DownloadFiles); ok {
+		return a.downloadFiles(ctx, fence, r)
+	}
+	return nil, a.change(ctx, fence, command)
+}
+
+// change executes a command whose only answer is success or failure.
+func (a *worker) change(ctx, fence context.Context, command workercmd.Change) error {
+	switch r := command.(type) {
+	case workercmd.SetState:
+		return a.setState(ctx, fence, a.admitted, workercmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
+	case workercmd.SetStream:
+		return ofVBucket(a.replications.Resume(ctx, r.Epoch, r.Owner, map[uint16]string{r.VB: r.Producer}), r.VB)
+	case workercmd.Takeover:
+		return ofVBucket(a.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
+	case workercmd.DeleteCopy:
+		return a.deleteCopy(ctx, fence, a.admitted, r.VB)
+	case workercmd.ReleaseFiles:
+		return a.releaseFiles(ctx, fence, r)
+	case workercmd.LoadFiles:
+		return a.loadFiles(ctx, fence, r)
+	case workercmd.ApplyStates:
+		return a.applyStates(ctx, fence, r)
+	case workercmd.EndStreams:
+		return a.endStreams(ctx, fence, r)
+	case workercmd.OpenStreams:
+		return a.openStreams(ctx, r)
+	case workercmd.EnableTraffic:
+		return a.admit(ctx, fence, r)
+	case workercmd.Release:
+		return a.replications.Release(ctx, r.Epoch, r.Owner)
+	}
+	return fmt.Errorf("%w: %T", errUnknownCommand, command)
+}
+
+var errUnknownCommand = errors.New("the bucket worker does not know the command")
+
+// ofVBucket extracts the error of the only vbucket in a request.
+func ofVBucket(err error, vb uint16) error {
+	var apply *dcp.ApplyError
+	if errors.As(err, &apply) && apply.ByVB[vb] != nil {
+		return apply.ByVB[vb]
+	}
+	return err
+}
+
+// until returns a context that also ends with another one, for the same reason.
+func until(ctx, other context.Context) (both context.Context, cancel func()) {
+	both, end := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(other, func() { end(context.Cause(other)) })
+	return both, func() {
+		stop()
+		end(nil)
+	}
+}
+
+// sendFenced calls f, which sends the node a request. If fence ends before the node is connected, nothing is sent.
+func sendFenced(ctx, fence context.Context, connect connector, timeout time.Duration, f func(context.Context, engineconn.KV) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	connecting, done := until(ctx, fence)
+	defer done()
+	node, err := connect(connecting)
+	if err != nil {
+		return err
+	}
+	if fence.Err() != nil {
+		return context.Cause(fence)
+	}
+	return f(ctx, node)
+}
+
+func (a *worker) setState(ctx, fence context.Context, connect connector, s workercmd.CopyState) error {
+	err := sendFenced(ctx, fence, connect, a.Limits.State, func(ctx context.Context, node engineconn.KV) error {
+		return node.SetVBucket(ctx, s.VB, s.State, s.Topology)
+	})
+	if err == nil {
+		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
+		a.StateSet(a.bucket, a.node, s)
+	}
+	if errors.Is(err, mcbp.StatusKeyExists) { // see loadFiles
+		return fmt.Errorf("an interrupted file copy blocks the vbucket; restart the node's engine: %w", err)
+	}
+	return err
+}
+
+// deleteCopy never deletes an active copy, no matter who asks.
+func (a *worker) deleteCopy(ctx, fence context.Context, connect connector, vb uint16) error {
+	err := sendFenced(ctx, fence, connect, a.Limits.State, func(ctx context.Context, node engineconn.KV) error {
+		state, err := node.VBucketState(ctx, vb)
+		if err == nil && state == mcbp.VBucketActive {
+			err = &ActiveCopy{VB: vb}
+		}
+		if err == nil {
+			err = context.Cause(fence)
+		}
+		if err != nil {
+			return err
+		}
+		return node.DeleteVBucket(ctx, vb)
+	})
+	if err == nil {
+		a.log.Debug("agent_copy_deleted", "vb", vb)
+	}
+	return err
+}
+
+// applyStates is the janitor's first phase. It tries all states and returns the failures.
+func (a *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates) error {
+	if err := a.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
+		return err
+	}
+	node := a.named(r.Token)
+	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, node, s) })
+	if err != nil {
+		return err
+	}
+	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, a.deleteCopy(ctx, fence, node, vb) })
+}
+
+// ActiveCopy refuses to delete a copy because it is active.
+type ActiveCopy struct{ VB uint16 }
+
+func (e *ActiveCopy) Error() string {
+	return fmt.Sprintf("refused to delete the copy of vb %d: it is active", e.VB)
+}
