@@ -300,7 +300,7 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 		return nil
 	}
 	if progress != nil {
-		task := progress("waiting for disks", len(open))
+		task := progress("confirming writes", len(open))
 		defer task.End()
 		report = task.Set
 	}

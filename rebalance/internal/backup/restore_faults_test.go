@@ -199,7 +199,7 @@ func TestARestoreFailsIfItsCollectionIsDroppedMeanwhile(t *testing.T) {
 			for _, node := range w.nodes {
 				assert.NoError(w, node.SetManifest("orders", manifestWith(9, "theirs")))
 			}
-		}).of("waiting for disks"))
+		}).of("confirming writes"))
 		require.ErrorContains(w, err, "shop.items was dropped during the restore")
 	})
 }
