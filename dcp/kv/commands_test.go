@@ -316,6 +316,7 @@ func TestACopyInsideASnapshotIsCompleteUpToTheOneBefore(t *testing.T) {
 		want     uint64
 	}{
 		"between snapshots":                      {"0", []string{"80", "80", "60", "0", "80"}, 80},
+		"the next one began during the answer":   {"0", []string{"70", "80", "60", "0", "70"}, 70},
 		"inside the first one":                   {"0", []string{"200", "80", "80", "0", "200"}, 0},
 		"the disk is at the end of one":          {"0", []string{"200", "80", "70", "50", "70"}, 70},
 		"the disk is inside one":                 {"0", []string{"200", "80", "75", "70", "200"}, 70},

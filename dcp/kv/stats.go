@@ -97,8 +97,8 @@ type VBucketInfo struct {
 	// SnapshotEnd is the end seqno of a partly received snapshot, or 0 if there is none. Only [Client.VBucketStates] sets it. A copy with a partial
 	// snapshot may lack documents that a complete copy has, even if the complete copy has a lower HighSeqno.
 	SnapshotEnd uint64
-	// CompleteSeqno is the seqno up to which the copy is known to be complete. It equals HighSeqno unless SnapshotEnd is set. Only
-	// [Client.VBucketStates] sets it.
+	// CompleteSeqno is the seqno up to which the copy is known to be complete. It equals HighSeqno unless SnapshotEnd is set, or a snapshot began while
+	// the engine answered. Only [Client.VBucketStates] sets it.
 	CompleteSeqno     uint64
 	PersistedSeqno    uint64
 	HighPreparedSeqno uint64
@@ -142,7 +142,7 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 		case "high_seqno":
 			info.SnapshotEnd, err = parseNumber(value)
 		case "abs_high_seqno":
-			info.HighSeqno, err = parseNumber(value) // from the same moment as the rest
+			info.HighSeqno, err = parseNumber(value) // newer than that of the first request
 		case "last_persisted_seqno":
 			info.PersistedSeqno, err = parseNumber(value)
 		case "last_persisted_snap_start":
@@ -162,9 +162,13 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 		return nil, err
 	}
 	for _, info := range read.all {
-		if info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno {
+		switch {
+		case info.State == mcbp.VBucketReplica && info.SnapshotEnd > 0 && info.SnapshotEnd < info.HighSeqno:
+			// The engine reads the snapshot's end first, and changes of a later snapshot have arrived before it read the high seqno.
+			info.SnapshotEnd, info.CompleteSeqno = 0, info.SnapshotEnd
+		case info.State == mcbp.VBucketActive || info.SnapshotEnd <= info.HighSeqno:
 			info.SnapshotEnd, info.CompleteSeqno = 0, info.HighSeqno
-		} else {
+		default:
 			info.CompleteSeqno = min(info.HighSeqno, max(info.onDisk.complete(info.PersistedSeqno), info.HighPreparedSeqno))
 		}
 	}
@@ -326,8 +330,8 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	return info, err
 }
 
-// arrived reads the high seqno of a vbucket from engines before 8.0, whose seqno stats have the end of the snapshot
-// under that name.
+// arrived reads the high seqno of a vbucket from engines without abs_high_seqno, whose seqno stats have the end of the
+// snapshot under that name.
 func (c *Client) arrived(ctx context.Context, vb uint16) (uint64, error) {
 	group := "vbucket-durability-state " + strconv.Itoa(int(vb))
 	infos, err := c.vbucketInfos(ctx, group, vb)

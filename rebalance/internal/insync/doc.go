@@ -36,7 +36,8 @@
 //     replica's agent instead, which ends the replica's streams and knows how much it has confirmed.
 //  4. A move supplies that proof itself. It adds the new chain to the topology and waits until the new copies have all earlier writes. From
 //     then on every write has a majority in both chains, so the map may name either: [Tracker.Moved]. An aborted move never changes the map.
-//     If the old chain has no majority, there are no later writes, so a move that keeps the active only waits, and changes no topology first.
+//     A rebalance only begins once a repair has given each active the topology of its chain. If that chain has no majority, there are no later
+//     durable writes, so a move that keeps the active only waits, and changes no topology first.
 //     A new active only gets its streams once the map names it, so until then no replica can confirm its writes. But one without replicas
 //     acknowledges writes alone. [TakenOver] reports those in its failover, and [poll.successorForgot] after its crash.
 //  5. A voter may forget what it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot

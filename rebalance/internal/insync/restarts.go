@@ -255,7 +255,7 @@ type disk struct {
 // noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
 	is := p.copy(c.VB, c.Node)
-	saved, wanted := min(is.Complete, is.Persisted), is.HighSeqno
+	saved, wanted := min(is.Complete, is.Persisted), is.HighSeqno // the disk may be inside a snapshot, so a loss may be dated one snapshot late
 	if p.fed(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
