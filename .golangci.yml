@@ -120,6 +120,7 @@ linters:
         - leveler
         - behavior
         - canceled
+        - initialize # in engines' messages
         - initialized
         - initializing
         - serialize
@@ -219,6 +220,10 @@ linters:
       - path: _test\.go$
         linters: [forbidigo]
         text: os\.Exit
+      # These subtests are parallel: package clustertest calls t.Parallel for them, which the linter can't see.
+      - path: ^(rebalance/standalone_test\.go|test/(buckets|failovers|managers|nodes|rebalances|restarts)/)
+        linters: [tparallel]
+        text: subtests should call t.Parallel
       # An exit reason is a signal: kill is told apart by identity, not by what a reason wraps.
       - path: ^actors/
         linters: [errorlint]

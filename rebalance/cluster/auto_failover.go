@@ -86,7 +86,7 @@ type Incident struct {
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Steps are in chronological order.
 	Steps []IncidentStep `json:"steps"`
-	// ToDo says what an operator still has to do. It is empty if the incident is over.
+	// The steps that an operator still has to take. Empty if the incident is over.
 	ToDo string `json:"to_do,omitempty"`
 }
 

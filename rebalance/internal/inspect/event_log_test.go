@@ -84,8 +84,14 @@ func everyEvent() []cluster.Event {
 
 func everyReplicationEvent() []dcp.Event {
 	return []dcp.Event{
-		dcp.ConsumerStarted{}, dcp.ReplicationUp{}, dcp.ReplicationCrashed{}, dcp.ReplicationFenced{},
-		dcp.ReplicationGaveUp{}, dcp.StreamEnded{}, dcp.StreamLost{}, dcp.StreamHeld{},
+		dcp.ConsumerStarted{},
+		dcp.ReplicationUp{},
+		dcp.ReplicationCrashed{},
+		dcp.ReplicationFenced{},
+		dcp.ReplicationGaveUp{},
+		dcp.StreamEnded{},
+		dcp.StreamLost{},
+		dcp.StreamHeld{},
 	}
 }
 

@@ -218,10 +218,10 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 // engine does not answer, it keeps the identity until it restarts.
 func (g *Engines) Release(ctx context.Context, node cluster.Node) {
 	err := g.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
-		if list.Engine == "" || g.foreign(node.Name, list.Identity) != nil {
-			return nil
+		if list.Engine != "" && g.foreign(node.Name, list.Identity) == nil {
+			return list.ClearIdentity(ctx)
 		}
-		return list.ClearIdentity(ctx)
+		return nil
 	})
 	if err != nil {
 		g.log.With("part", "orchestrator").Info("node_keeps_identity", "node", node.Name, "err", err)

@@ -22,8 +22,8 @@ type rebalancer struct {
 	order  Order
 	parent *actors.PID
 
-	// todo are the buckets that have not begun, and current is the one in progress.
-	todo    []string
+	// pending are the buckets that have not begun, and current is the one in progress.
+	pending []string
 	current *bucketWork
 	// mover moves the vbuckets of the current bucket. It may already have finished.
 	mover *Mover
@@ -149,7 +149,7 @@ func (r *rebalancer) listed(c *actors.Context, m bucketsListed) error {
 		return r.end(c, m.err)
 	}
 	r.state.change(func(v *RunView) { v.Recorded = true })
-	r.todo, r.report = m.names, m.report
+	r.pending, r.report = m.names, m.report
 	r.saveDraft()
 	r.Events.Publish(cluster.RebalanceBegan{ID: r.report.ID, Buckets: m.names, Nodes: r.report.Nodes, At: c.Clock().Now()})
 	r.machine.Listed(len(m.names), c.Clock().Now())
@@ -185,11 +185,11 @@ func (r *rebalancer) next(c *actors.Context) error {
 	switch {
 	case r.abort.stopping:
 		return r.end(c, cluster.ErrStopped)
-	case len(r.todo) == 0:
+	case len(r.pending) == 0:
 		return r.complete(c)
 	}
-	name := r.todo[0]
-	r.todo = r.todo[1:]
+	name := r.pending[0]
+	r.pending = r.pending[1:]
 	r.BeginBucket(c, name)
 	r.abort.nextBucket(name)
 	r.prepare(c, name)

@@ -110,7 +110,7 @@ func (c *client) ask(q request) (answer kvnode.Action) {
 	if c.lost {
 		return answer
 	}
-	if c.requests.Encode(q) != nil || c.answers.Decode(&answer) != nil {
+	if err := c.requests.Encode(q); err != nil || c.answers.Decode(&answer) != nil {
 		c.lost = true
 		return kvnode.Action{}
 	}
