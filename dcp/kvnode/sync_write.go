@@ -395,9 +395,9 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	return m.Append(b)
 }
 
-// hide removes from a snapshot what the consumer must not see: other collections than those that it wants, and durable
-// writes if it does not know them. If that includes the end, the consumer is told to advance to that seqno or, if it does not know collections either, that the snapshot ends earlier.
-// It returns the new end.
+// hide removes from a snapshot what the consumer must not see: other collections than those that it wants, and durable writes if it does not know
+// them. If that includes the end, the consumer is told to advance to that seqno or, if it does not know collections either, that the snapshot ends
+// earlier. It returns the new end.
 func (s *activeStream) hide(end uint64) uint64 {
 	n := len(s.queue)
 	if n == 0 {
