@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -16,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/test/long"
 )
@@ -96,13 +99,25 @@ func TestAClientThatCannotGetAMapSaysWhy(t *testing.T) {
 	open(t, node)
 	seeds := []string{node.Addr}
 	for want, o := range map[string]kvclient.Options{
-		"Seeds is empty":     {Bucket: "orders"},
-		"sasl":               {Bucket: "orders", Seeds: seeds, Credentials: kv.Credentials{User: "u", Password: "wrong"}, Timeout: time.Hour},
-		"select_bucket":      {Bucket: "none", Seeds: seeds, Credentials: login, Timeout: 2 * time.Second},
-		"connection refused": {Bucket: "orders", Seeds: []string{"127.0.0.1:1"}, Timeout: time.Second},
+		"Seeds is empty": {Bucket: "orders"},
+		"sasl":           {Bucket: "orders", Seeds: seeds, Credentials: kv.Credentials{User: "u", Password: "wrong"}, Timeout: time.Hour},
+		"select_bucket":  {Bucket: "none", Seeds: seeds, Credentials: login, Timeout: 2 * time.Second},
 	} {
 		_, err := connect(t, o).Get(t.Context(), "k")
 		assert.ErrorContains(t, err, want)
+	}
+}
+
+func TestARefusedConnectionIsReportedEvenAfterATimeout(t *testing.T) {
+	for _, delay := range []time.Duration{0, 600 * time.Millisecond} { // the first attempt gets half of the timeout
+		synctest.Test(t, func(t *testing.T) {
+			dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
+				timing.Sleep(ctx, delay)
+				return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
+			}
+			_, err := connect(t, kvclient.Options{Bucket: "orders", Seeds: []string{"n0:11210"}, Dial: dial, Timeout: time.Second}).Get(t.Context(), "k")
+			assert.ErrorIs(t, err, syscall.ECONNREFUSED, "refused after %v", delay)
+		})
 	}
 }
 

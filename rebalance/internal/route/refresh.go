@@ -45,7 +45,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 		hopeless := len(failed) > 0
 		for _, err := range failed {
 			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
-			if last == nil || !isDial(err) && !errors.Is(err, context.DeadlineExceeded) { // an answer from a node is more informative
+			if last == nil || explainsBetter(err, last) {
 				last = err
 			}
 		}
@@ -56,9 +56,14 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
 }
 
-func isDial(err error) bool {
+// explainsBetter reports whether err should replace an earlier error. A node's answer says more than a failed dial, which says more than a timeout.
+func explainsBetter(err, earlier error) bool {
+	if errors.Is(err, context.DeadlineExceeded) {
+		return false
+	}
 	var failed *kv.ConnectError
-	return errors.As(err, &failed) && failed.Step == kv.StepDial
+	dial := errors.As(err, &failed) && failed.Step == kv.StepDial
+	return !dial || errors.Is(earlier, context.DeadlineExceeded)
 }
 
 func (c *Client) latest() (*Map, error) {
