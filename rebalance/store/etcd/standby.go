@@ -16,6 +16,8 @@ type Standby struct {
 	URL  string `json:"url,omitempty"`
 	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
 	Unfit string `json:"unfit,omitempty"`
+	// BucketKinds is false if the standby's release is too old to open a store that has had an ephemeral or Magma bucket.
+	BucketKinds bool `json:"bucket_kinds,omitempty"`
 }
 
 const (
@@ -25,8 +27,8 @@ const (
 	unfitDelay = 3 * time.Second
 )
 
-// Standbys lists the managers that are waiting for this store and have set [Options.Fitness]. A standby that has died stays in the list for another 5
-// s.
+// Standbys lists the managers that are waiting for this store and have set [Options.Fitness]. A standby that has died stays in the list for
+// another 5 s.
 func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 	err = withTimeout(ctx, func(ctx context.Context) error {
 		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)
@@ -50,7 +52,7 @@ type announcement struct {
 
 // announce tells the leader about this standby.
 func (w *waiter) announce(ctx context.Context, unfit error) error {
-	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL}
+	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true}
 	if unfit != nil {
 		is.Unfit = unfit.Error()
 	}
@@ -67,7 +69,7 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 		if err != nil || a.stored != nil && *a.stored == is {
 			return err
 		}
-		value, _ := json.Marshal(is) // encoding strings can't fail
+		value, _ := json.Marshal(is) // encoding these fields can't fail
 		if _, _, err = w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err == nil {
 			a.stored = &is
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
@@ -240,4 +241,31 @@ func TestAQuotaWithoutItsUnitCreatesNoBucket(t *testing.T) {
 	_, err = api.EditBucket(t.Context(), "orders", rebalance.BucketEdit{QuotaBytes: new(int64(256))})
 	require.ErrorContains(t, err, "too small")
 	s.close(manager)
+}
+
+func TestAnEphemeralBucketIsRefusedWhileAStandbyCouldNotOpenTheStore(t *testing.T) {
+	s := newSeveral(t)
+	leader, api := s.start("m1", "carts")
+	defer s.close(leader)
+	s.ready(leader)
+	standby, toStandby := s.start("m2", "carts")
+	defer s.close(standby)
+	require.Eventually(t, func() bool { return strings.Contains(s.refuses(toStandby, http.MethodGet, "/readyz"), "leads") }, within, time.Millisecond)
+	change := func(op *pb.RequestOp) {
+		_, err := s.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{op}})
+		require.NoError(t, err)
+	}
+	key := []byte("/shearpin/test/standbys/old")
+	change(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(`{"name":"m3"}`)}}}) // as 6da424b9 does
+
+	sessions := client.Bucket{Name: "sessions", VBuckets: 4, Replicas: new(0), Kind: rebalance.Ephemeral}
+	_, err := api.CreateBucket(t.Context(), sessions)
+	require.ErrorContains(t, err, `bucket "sessions" can't be ephemeral until Shearpin is upgraded on the standby m3`)
+	_, err = api.CreateBucket(t.Context(), client.Bucket{Name: "orders", VBuckets: 4, Replicas: new(0)})
+	require.NoError(t, err)
+	assert.Equal(t, []string{"carts", "orders"}, s.buckets(api))
+
+	change(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}})
+	_, err = api.CreateBucket(t.Context(), sessions)
+	require.NoError(t, err, "m2 is new enough")
 }

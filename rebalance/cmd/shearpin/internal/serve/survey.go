@@ -82,7 +82,7 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 			if !slices.Contains(file.Managers, s.URL) { // only name configured URLs, because the page sends its token there
 				s.URL = ""
 			}
-			now.Standbys = append(now.Standbys, client.Manager(s))
+			now.Standbys = append(now.Standbys, client.Manager{Name: s.Name, URL: s.URL, Unfit: s.Unfit})
 		}
 		slices.SortFunc(now.Standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
 	}
