@@ -52,8 +52,9 @@
 //     has all that the other survivors have, or else the vbucket is left alone. Package repair does both, in Failover and DecideFailover.
 //  8. The new active inherits writes that it has prepared but never seen committed. It commits them, unless its topology loses the majority
 //     first. [Tracker.Endangered] refuses such a failover, and [Tracker.NextTopology] never excludes a replica that a majority needs.
-//  9. All this outlives the manager, because each of these facts is stored before the step that depends on it. An older release doesn't record
-//     departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until step 3 has ruled them out.
+//  9. All this outlives the manager, because each of these facts is stored before the step that depends on it. A failed write is repeated before
+//     any further step. An older release doesn't record departures, so after one has led, [Tracker.CheckEpoch] assumes unknown voters until
+//     step 3 has ruled them out.
 //
 // An operator's promotion needs no step: it makes all other copies dead before it changes the chain, and the operator accepts losing their data.
 //

@@ -51,7 +51,7 @@ type group struct {
 // untracked marks the UUID in the record of a bucket that isn't tracked yet. Other releases then ignore the record, instead of missing its copies.
 const untracked = "/untracked"
 
-// TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it fails, discard the tracker.
+// TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it fails, call [Tracker.NotStored].
 func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	if !t.dirty || !t.tracking && len(t.loads) == 0 {
 		return nil, nil
@@ -82,6 +82,10 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 	}
 	return json.Marshal(r)
 }
+
+// NotStored records that the last record may be missing from the store, so that the next call of [Tracker.TakeRecord] returns one. The tracker stays
+// valid: it is in the same state as if the write had succeeded, and the step that needed it had failed.
+func (t *Tracker) NotStored() { t.dirty = true }
 
 func grouped(gaps map[Key]Gap) (groups []group) {
 	type groupKey struct {

@@ -39,17 +39,14 @@ func (r *Repairer) Watch(ctx context.Context, doc store.BucketDoc) error {
 
 // update calls [Repairer.track] for the run's bucket, and refreshes r.known. In a forecast, it only changes r.known.
 func (r *run) update(ctx context.Context, f func(*insync.Tracker)) error {
-	if r.forecast && r.known != nil {
-		f(r.known)
-		return nil
+	switch {
+	case !r.forecast:
+		return r.track(ctx, r.doc, func(t *insync.Tracker) { f(t); r.known = t.Clone() })
+	case r.known == nil:
+		return r.peek(ctx, r.doc, func(t *insync.Tracker) { r.known = t.Clone(); f(r.known) })
 	}
-	return r.track(ctx, r.doc, func(t *insync.Tracker) {
-		if r.forecast {
-			t = t.Clone()
-		}
-		f(t)
-		r.known = t.Clone()
-	})
+	f(r.known)
+	return nil
 }
 
 // observe passes the answers to a query to the tracker, along with the last signs of life of nodes that are silent or restarted.
@@ -87,7 +84,7 @@ func (r *run) observe(ctx context.Context, asked time.Time, answers map[string]w
 func (r *run) ageOfFiles(ctx context.Context, answers map[string]workercmd.Copies) (map[string]time.Time, error) {
 	var aged []string
 	var branches map[string]insync.Branch
-	if err := r.track(ctx, r.doc, func(t *insync.Tracker) { aged, branches = t.Suspects(answers) }); err != nil {
+	if err := r.peek(ctx, r.doc, func(t *insync.Tracker) { aged, branches = t.Suspects(answers) }); err != nil {
 		return nil, err
 	}
 	continues, _ := engineconn.Each(slices.Sorted(maps.Keys(branches)), func(node string) (bool, error) {

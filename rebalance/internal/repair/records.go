@@ -18,8 +18,8 @@ import (
 type record struct {
 	mu      sync.Mutex
 	uuid    string          // of the bucket
-	tracker *insync.Tracker // nil if it has to be read
-	// version counts the writes to the store.
+	tracker *insync.Tracker // nil until it has been read
+	// version counts the attempts to store the facts.
 	version uint64
 	// matched is the last poll in which the copies and topologies matched the map. It saves comparing them again while the bucket is idle.
 	matched atomic.Pointer[insync.Poll]
@@ -33,8 +33,8 @@ func (r *Repairer) record(bucket string) *record {
 // unreadableSuffix ends the key under which an unreadable record is kept for diagnosis. No bucket name contains a slash.
 const unreadableSuffix = "/unreadable"
 
-// track calls f with the tracker of a bucket. On success, the facts that f has changed are in the store.
-func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
+// withRecord calls f with the locked record of a bucket, after reading its tracker from the store if necessary.
+func (r *Repairer) withRecord(ctx context.Context, doc store.BucketDoc, f func(*record) error) error {
 	record := r.record(doc.Name)
 	record.mu.Lock()
 	defer record.mu.Unlock()
@@ -54,28 +54,34 @@ func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insyn
 		record.uuid, record.tracker = doc.UUID, tracker
 	}
 	record.tracker.CheckEpoch(doc)
-	f(record.tracker)
-	return r.store(ctx, doc.Name, record)
+	return f(record)
+}
+
+// track calls f with the tracker of a bucket. On success, all its facts are in the store.
+func (r *Repairer) track(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
+	return r.withRecord(ctx, doc, func(record *record) error {
+		f(record.tracker)
+		return r.store(ctx, doc.Name, record)
+	})
+}
+
+// peek calls f with the tracker of a bucket, and stores nothing, so that the status stays true while the store refuses writes. No change to a
+// node or the map may rely on the facts that f sees.
+func (r *Repairer) peek(ctx context.Context, doc store.BucketDoc, f func(*insync.Tracker)) error {
+	return r.withRecord(ctx, doc, func(record *record) error { f(record.tracker); return nil })
 }
 
 func (r *Repairer) store(ctx context.Context, bucket string, record *record) error {
 	value, err := record.tracker.TakeRecord(record.uuid)
 	if value != nil {
 		record.version++
-		writing, cancel := context.WithCancel(context.WithoutCancel(ctx))
-		defer cancel()
-		defer context.AfterFunc(ctx, func() { time.AfterFunc(writeGrace, cancel) })()
-		err = r.Maps.KeepGaps(writing, bucket, value)
+		err = r.Maps.KeepGaps(ctx, bucket, value)
 	}
 	if err != nil {
-		record.tracker = nil // only the store knows whether the write has succeeded
+		record.tracker.NotStored()
 	}
 	return err
 }
-
-// writeGrace is how long a write of the record may go on after its run was interrupted. A failed write discards the tracker's evidence, and the
-// failover that has interrupted the run may then be refused.
-const writeGrace = time.Second
 
 // Forget drops the record of a bucket whose documents have been deleted.
 func (r *Repairer) Forget(ctx context.Context, bucket string) error {
@@ -148,13 +154,13 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vb
 
 // Safety returns what is known about the copies on the nodes that are up.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s insync.Safety, err error) {
-	err = r.track(ctx, doc, func(t *insync.Tracker) { s = t.Safety(r.now(), doc.Map, up) })
+	err = r.peek(ctx, doc, func(t *insync.Tracker) { s = t.Safety(r.now(), doc.Map, up) })
 	return s, err
 }
 
 // KnownLosses returns the losses that [Repairer.DryRun] would report.
 func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes []string, up func(node string) bool) (losses []cluster.PossibleLoss, err error) {
-	err = r.track(ctx, doc, func(t *insync.Tracker) {
+	err = r.peek(ctx, doc, func(t *insync.Tracker) {
 		serves := func(key insync.Key) bool { return up(key.Node) && t.Served(key) }
 		losses = append(t.WithoutNodes(nodes, doc.Map, up), insync.TakenOver(doc, nodes, serves)...)
 	})
@@ -163,14 +169,21 @@ func (r *Repairer) KnownLosses(ctx context.Context, doc store.BucketDoc, nodes [
 
 // Seqnos is [insync.Tracker.Seqnos].
 func (r *Repairer) Seqnos(ctx context.Context, doc store.BucketDoc, vb uint16) (seqnos map[string]uint64, err error) {
-	err = r.track(ctx, doc, func(t *insync.Tracker) { seqnos = t.Seqnos(vb, doc.Map[vb]) })
+	err = r.peek(ctx, doc, func(t *insync.Tracker) { seqnos = t.Seqnos(vb, doc.Map[vb]) })
 	return seqnos, err
 }
 
 // AcknowledgeLosses stops reporting the possible losses of a bucket, and returns them. What is known about its copies doesn't change.
 func (r *Repairer) AcknowledgeLosses(ctx context.Context, doc store.BucketDoc) (losses []cluster.PossibleLoss, err error) {
-	if err := r.track(ctx, doc, func(t *insync.Tracker) { losses = t.AcknowledgeLosses() }); err != nil {
-		return nil, err
-	}
-	return losses, nil
+	err = r.withRecord(ctx, doc, func(record *record) error {
+		before := record.tracker.Clone()
+		losses = record.tracker.AcknowledgeLosses()
+		err := r.store(ctx, doc.Name, record)
+		if err != nil { // the operator hasn't seen them yet
+			before.NotStored()
+			record.tracker, losses = before, nil
+		}
+		return err
+	})
+	return losses, err
 }

@@ -3,9 +3,9 @@ package repair
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -130,32 +130,49 @@ func TestADismissedReplicaIsAVoterBeforeItsStreamIsResumed(t *testing.T) {
 	assert.NotContains(t, atOpening, "fenced")
 }
 
-// slowStore takes some time for a write, and gives up when its context ends.
-type slowStore struct {
-	keptGaps
-	takes time.Duration
+// fullStore fails all writes while full is true.
+type fullStore struct {
+	storedMaps
+	full *bool
 }
 
-func (s slowStore) KeepGaps(ctx context.Context, bucket string, value []byte) error {
-	select {
-	case <-time.After(s.takes):
-		return s.keptGaps.KeepGaps(ctx, bucket, value)
-	case <-ctx.Done():
-		return ctx.Err()
+var errFull = errors.New("no space left on device")
+
+func (s fullStore) KeepGaps(ctx context.Context, bucket string, value []byte) error {
+	if *s.full {
+		return errFull
 	}
+	return s.storedMaps.KeepGaps(ctx, bucket, value)
 }
 
-// A failover interrupts the janitor, and then needs the evidence that a failed write would cost.
-func TestAnInterruptedRunFinishesItsWriteUnlessTheStoreHangs(t *testing.T) {
-	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}
-	for takes, want := range map[time.Duration]error{150 * time.Millisecond: nil, time.Hour: context.Canceled} {
-		synctest.Test(t, func(t *testing.T) {
-			r := New(Env{Maps: slowStore{keptGaps{of: map[string]string{}}, takes}})
-			ctx, interrupt := context.WithCancel(t.Context())
-			interrupt()
-			assert.ErrorIs(t, r.track(ctx, doc, func(t *insync.Tracker) { t.Lose(cluster.PossibleLoss{}, 0) }), want)
-		})
-	}
+func TestAFailedWriteKeepsThePollsAndIsRepeated(t *testing.T) {
+	doc, full := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}, Servers: []string{"n1"}}, true
+	maps := fullStore{storedMaps{keptGaps{of: map[string]string{}}, claimedMaps{doc: doc}}, &full}
+	r := New(Env{Maps: maps, Workers: askWorkers(func(string, workercmd.Command) (any, error) {
+		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: {State: mcbp.VBucketActive, HighSeqno: 9}}}, nil
+	})})
+	require.ErrorIs(t, r.Watch(t.Context(), doc), errFull)
+	is, err := r.Safety(t.Context(), doc, func(string) bool { return true })
+	require.NoError(t, err)
+	assert.Equal(t, 1, is.Dead, "n1 refuses clients")
+
+	unchanged := func(*insync.Tracker) {}
+	require.ErrorIs(t, r.track(t.Context(), doc, unchanged), errFull, "nothing may rely on facts that aren't stored")
+	full = false
+	require.NoError(t, r.track(t.Context(), doc, unchanged))
+	assert.Contains(t, maps.of, "orders")
+}
+
+func TestALossIsStillReportedIfItsAcknowledgementFails(t *testing.T) {
+	doc, full := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}, false
+	r := New(Env{Maps: fullStore{storedMaps{keptGaps: keptGaps{of: map[string]string{}}}, &full}})
+	require.NoError(t, r.Lose(t.Context(), doc, cluster.PossibleLoss{VBuckets: []uint16{0}}))
+	full = true
+	_, err := r.AcknowledgeLosses(t.Context(), doc)
+	require.ErrorIs(t, err, errFull)
+	is, err := r.Safety(t.Context(), doc, func(string) bool { return true })
+	require.NoError(t, err)
+	assert.Len(t, is.Losses, 1)
 }
 
 // Otherwise, after the wall clock has jumped back, old polls would prove that replicas keep up.
