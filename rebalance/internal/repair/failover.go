@@ -64,6 +64,8 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 		f.end(ctx)
 		f.confirm(ctx, f.responsive, checkTimeout, false)
 	}
+	// Nodes that keep copies need their workers back. Otherwise they aren't polled until a janitor may run, and the status would miss their crash.
+	_ = f.start(ctx, lists.Intersect(nodes, f.doc.Map.Nodes())) // start records the failures
 	f.result.Result = f.run.result
 	return f.result
 }
