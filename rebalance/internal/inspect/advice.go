@@ -238,7 +238,9 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 			if p.awaited = append(p.awaited, r.Node); r.At.IsZero() {
 				p.unhealthy = append(p.unhealthy, r.Node)
 			}
-			p.imminent = p.imminent || slices.Contains(active, r.Node) || r.Obstacle == "" && in.Health.Node(r.Node).State != cluster.NodeDown
+			is := in.Health.Node(r.Node)
+			away := is.State == cluster.NodeDown || is.Problem == cluster.NodeUnresolved // any other unknown state ends within seconds
+			p.imminent = p.imminent || slices.Contains(active, r.Node) || r.Obstacle == "" && !away
 		}
 	}
 	l := in.Members.Latest().Healing.Leaving
