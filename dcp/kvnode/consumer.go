@@ -710,6 +710,7 @@ func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 		v.snapStart = v.high
 	}
 	v.snapEnd, v.snapCompleted = m.End, m.HighCompleted
+	v.durability.receiving(m)
 	s.last = v.high
 	s.confirm, s.ackAt = m.Flags&mcbp.SnapshotAck != 0, m.End
 	return mcbp.StatusSuccess

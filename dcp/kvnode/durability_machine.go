@@ -53,6 +53,9 @@ type durability struct {
 	acks map[string]uint64
 	// complete is the end of the last complete snapshot, persisted the newest seqno on disk.
 	complete, persisted uint64
+	// backfilled is the end of the last disk snapshot. Such a snapshot hides the levels of its durable writes, so the copy acknowledges nothing more
+	// until it has persisted the snapshot.
+	backfilled uint64
 	// highPrepared is the seqno up to which this copy has every prepare, on disk if its level requires that, or knows
 	// that it is decided. highCompleted is the newest decided prepare.
 	highPrepared, highCompleted uint64
@@ -86,6 +89,7 @@ func (d *durability) assume(active bool, chains []chain) {
 			d.queue[i].deadline = time.Time{}
 		}
 		clear(d.acks)
+		d.backfilled = 0
 	}
 	d.active, d.chains = active, chains
 }
@@ -100,6 +104,13 @@ func (d *durability) acknowledged(name string, seqno uint64) { d.acks[name] = ma
 // left forgets a copy that is gone, and its acknowledgement. If it comes back, it acknowledges again.
 func (d *durability) left(name string) { delete(d.acks, name) }
 
+// receiving records the marker of a snapshot.
+func (d *durability) receiving(m mcbp.SnapshotMarker) {
+	if m.Flags&mcbp.SnapshotDisk != 0 || m.End < d.backfilled {
+		d.backfilled = m.End
+	}
+}
+
 // reached records the copy's own progress.
 func (d *durability) reached(complete, persisted uint64) {
 	d.complete, d.persisted = complete, persisted
@@ -109,6 +120,9 @@ func (d *durability) reached(complete, persisted uint64) {
 // raise updates highPrepared. Decided writes only count once the snapshot is complete: until then, earlier prepares may
 // be missing because a newer version replaces them that has not arrived yet.
 func (d *durability) raise() {
+	if d.persisted < d.backfilled {
+		return
+	}
 	at, _ := d.find(d.highPrepared + 1)
 	for ; at < len(d.queue) && d.has(d.queue[at]); at++ {
 		d.highPrepared = d.queue[at].seqno
@@ -148,7 +162,7 @@ func (d *durability) rolledBack(to uint64) {
 	at, _ := d.find(to + 1)
 	d.queue = d.queue[:at]
 	d.highPrepared, d.highCompleted = min(d.highPrepared, to), min(d.highCompleted, to)
-	d.complete, d.persisted = min(d.complete, to), min(d.persisted, to)
+	d.complete, d.persisted, d.backfilled = min(d.complete, to), min(d.persisted, to), min(d.backfilled, to)
 }
 
 // decide commits and aborts what it can. It returns the decisions in the order in which to carry them out, and has

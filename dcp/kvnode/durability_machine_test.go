@@ -333,3 +333,20 @@ func TestWhichWriteIsAbortedWithoutAMajority(t *testing.T) {
 		require.Equal(t, aborted, d.decide(someday.Add(-1))[0].seqno)
 	}
 }
+
+func TestAReplicaAcknowledgesNothingUntilADiskSnapshotIsPersisted(t *testing.T) {
+	for name, release := range map[string]func(d *durability){
+		"it is persisted":   func(d *durability) { d.reached(6, 5) },
+		"it is promoted":    func(d *durability) { d.assume(true, nil); d.reached(6, 4) },
+		"it is rolled back": func(d *durability) { d.rolledBack(4); d.prepare(preparedWrite{seqno: 6}); d.reached(6, 4) },
+	} {
+		d := newDurability("b")
+		d.receiving(mcbp.SnapshotMarker{End: 5, Flags: mcbp.SnapshotDisk})
+		d.receiving(mcbp.SnapshotMarker{Start: 6, End: 6, Flags: mcbp.SnapshotMemory})
+		d.prepare(preparedWrite{seqno: 6, level: mcbp.DurabilityMajority})
+		d.reached(6, 4)
+		require.Zero(t, d.highPrepared)
+		release(&d)
+		require.EqualValues(t, 6, d.highPrepared, name)
+	}
+}

@@ -155,6 +155,30 @@ func TestAReplicaOnlyConfirmsWhatItHas(t *testing.T) {
 	assert.EqualValues(t, 3, producer.confirmed(), "the first confirmation")
 }
 
+// A backfill hides the levels of the durable writes in it. So a replica confirms nothing, not even later writes, until the backfill is on its disk.
+func TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk(t *testing.T) {
+	b := createRestartable(t)
+	b.become(3, mcbp.VBucketReplica)
+	b.become(4, mcbp.VBucketReplica)
+	producer := b.dcp("replication:backfill", kv.Consumer)
+	backfillAndWrite := func(vb uint16) kv.VBucketInfo {
+		stream := producer.feed(vb, 0)
+		producer.snapshot(stream, mcbp.SnapshotMarker{End: 5, Flags: mcbp.SnapshotDisk | mcbp.SnapshotCheckpoint}, 1, 5)
+		producer.snapshot(stream, mcbp.SnapshotMarker{Start: 6, End: 6, Flags: mcbp.SnapshotMemory | mcbp.SnapshotCheckpoint}, 6, 0)
+		producer.prepare(stream, 6)
+		producer.snapshot(stream, mcbp.SnapshotMarker{Start: 7, End: 7, Flags: mcbp.SnapshotMemory}, 7, 0)
+		producer.send(mcbp.Completion{Opcode: mcbp.OpDCPCommit, VBucket: vb, Opaque: stream.Opaque, Prepared: 6, Seqno: 7, Key: collectionKey(0, key(6))}.Append(nil))
+		eventually(t, "the commit has arrived", func() bool { return b.copyOf(vb).HighCompletedSeqno == 6 })
+		return b.copyOf(vb)
+	}
+	backfillAndWrite(3)
+	eventually(t, "the write is confirmed", func() bool { return b.copyOf(3).HighPreparedSeqno == 6 })
+
+	b.node.stallDisk(b)
+	assert.Zero(t, backfillAndWrite(4).HighPreparedSeqno, "although it has a committed write")
+	b.crash() // frees the disk
+}
+
 // promoteWithAPrepare makes vbucket 3 active with a replica "b", after it has confirmed a durable write of k1 that it never saw committed.
 func promoteWithAPrepare(t *testing.T) *bucket {
 	b := createBucket(t)
