@@ -74,7 +74,8 @@
 // These tests in test/engine show on a real engine what the argument assumes:
 //
 //   - A durable write needs a majority of each chain: TestADurableWriteNeedsAMajorityOfEachChain.
-//   - A replica confirms only what it has: TestAReplicaOnlyConfirmsWhatItHas.
+//   - A replica confirms only what it has: TestAReplicaOnlyConfirmsWhatItHas. But it may have durable writes that it hasn't confirmed:
+//     TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
 //   - Only an active without replicas acknowledges alone: TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
 //     TestAnActiveWithoutATopologyRefusesDurableWrites and TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite.
 //   - A load keeps the ID that it was given: TestEachLoadHasTheUUIDOfItsCreation.

@@ -134,10 +134,10 @@ func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *
 // inherit records what an active inherits from its predecessor, if it is new or was restarted.
 func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies) {
 	active := answer.Copies[vb]
-	if answer.Admits && active.State == mcbp.VBucketActive || active.HighPrepared == 0 {
+	if answer.Admits && active.State == mcbp.VBucketActive || active.LastDurable() == 0 {
 		return
 	}
-	is := inheritance{active.HighPrepared, t.inSyncUntil(predecessor)}
+	is := inheritance{active.LastDurable(), t.inSyncUntil(predecessor)}
 	was, had := t.inherited[vb]
 	if had {
 		is.Since = earlier(is.Since, was.Since)

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -32,6 +33,18 @@ func TestWhenAJoiningNodeMayHaveWritesThatNoOtherNodeHas(t *testing.T) {
 		doc := store.BucketDoc{Map: vbmap.Map{c.chain}, Target: vbmap.Map{c.target}}
 		losses := TakenOver(doc, c.nodes, func(Key) bool { return c.old == mcbp.VBucketActive })
 		assert.Equal(t, c.want, len(losses) > 0, name)
+	}
+}
+
+// b is promoted before its backfill is on disk, so it has confirmed nothing. But it may have a write that c has confirmed, without the commit.
+func TestAReplicaThatWaitsForItsDiskInheritsWritesToo(t *testing.T) {
+	before, after := vbmap.Chain{"a", "b", "c"}, vbmap.Chain{"b", "c", vbmap.Undefined}
+	for completed, inherits := range map[uint64]bool{0: false, 7: true} {
+		tracker := New()
+		tracker.tracking = true
+		b := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 9, Complete: 9, Completed: completed}
+		tracker.Decided(time.Time{}, 0, before, after, map[string]workercmd.Copies{"b": {Admits: true, Copies: map[uint16]workercmd.Copy{0: b}}})
+		assert.Equal(t, inherits, tracker.Endangered(0, after, []string{"b"}) != nil, completed)
 	}
 }
 

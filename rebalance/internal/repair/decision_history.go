@@ -18,7 +18,8 @@ type Copy struct {
 	// it, so the copy is only reliable up to Complete, the end of the last complete snapshot.
 	Unfinished bool
 	Complete   uint64
-	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted if it is active.
+	// HighPrepared is the seqno of the last durable write that the copy has confirmed, or accepted if it is active. While a replica waits for its
+	// disk, it is an upper bound: see [workercmd.Copy.LastDurable].
 	HighPrepared uint64
 	// Visible is the seqno of the last change that clients can read, or 0 if unknown.
 	Visible uint64

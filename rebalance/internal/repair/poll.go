@@ -89,7 +89,7 @@ func (l *poll) caseOf(vb uint16) Case {
 		}
 		key, is := insync.Key{VB: vb, Node: node}, answer.Copies[vb]
 		own := Copy{
-			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.HighPrepared, Visible: is.Visible, UUID: is.UUID,
+			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.LastDurable(), Visible: is.Visible, UUID: is.UUID,
 			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[key],
 			Serves: answer.Admits && is.State == mcbp.VBucketActive,
 		}

@@ -58,6 +58,30 @@ func TestANodeThatFreezesWhileItJoinsIsNotReadmitted(t *testing.T) {
 	assert.EqualValues(t, 1, asked.Load())
 }
 
+// The active has forgotten seqnos 91 to 100, and has made other changes since. The replica is new, and confirms nothing until its backfill is on disk.
+func TestDurableWritesThatAReplicaHasNotConfirmedAreNotRolledBack(t *testing.T) {
+	decide := func(completed uint64) Decision {
+		copies := map[string]workercmd.Copy{
+			"n1": {State: mcbp.VBucketActive, HighSeqno: 92, Complete: 92, Persisted: 92, UUID: 2},
+			"n2": {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Completed: completed, UUID: 1},
+		}
+		logs := map[string][]kv.FailoverEntry{"n1": {{UUID: 2, Seqno: 90}, {UUID: 1}}, "n2": {{UUID: 1}}}
+		r := begun(func(node string, c workercmd.Command) (any, error) {
+			if _, history := c.(workercmd.ReadHistory); history {
+				return workercmd.History{Entries: logs[node], High: copies[node].HighSeqno}, nil
+			}
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: copies[node]}}, nil
+		}, vbmap.Chain{"n1", "n2"})
+		return r.poll(t.Context(), r.ready).decideAll(t.Context())[0]
+	}
+	assert.Nil(t, decide(0).Hold, "plain writes")
+	for _, completed := range []uint64{95, 80} { // a later write may have been acknowledged before its commit arrived
+		hold := decide(completed).Hold
+		require.NotNil(t, hold, completed)
+		assert.Equal(t, Conflict, hold.Why)
+	}
+}
+
 // The tracker keeps the answers, and other goroutines read them there.
 func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
 	r := begun(silentOnHistory("", nil), vbmap.Chain{"n1", "n2"})

@@ -326,3 +326,12 @@ type Copy struct {
 	// agents of earlier releases don't measure it.
 	Lag time.Duration `json:"lag,omitempty"`
 }
+
+// LastDurable returns the seqno up to which the copy may have durable writes. That is HighPrepared, unless the copy has seen a write decided that it
+// hasn't confirmed: then it is waiting for its disk, as a replica does after a backfill, and any of its changes may be durable.
+func (c Copy) LastDurable() uint64 {
+	if c.Completed > c.HighPrepared && c.Persisted < c.Complete {
+		return max(c.HighPrepared, c.Complete)
+	}
+	return c.HighPrepared
+}
