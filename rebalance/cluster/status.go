@@ -129,6 +129,9 @@ type MapSummary struct {
 	Dead int `json:"dead,omitempty"`
 	// NotDurable counts the vbuckets whose active works but can't take durable writes, because less than a majority of their chain is up.
 	NotDurable int `json:"not_durable,omitempty"`
+	// AwaitingDisk counts, for each node, the vbuckets that acknowledge no durable writes until the node has persisted its replica. That is usual for a
+	// moment after a backfill.
+	AwaitingDisk map[string]int `json:"awaiting_disk,omitempty"`
 	// OutOfSync counts the vbuckets with a replica that is up, but may lack acknowledged changes or has no fresh proof that it keeps up.
 	// The copies are polled every 2 s.
 	OutOfSync int `json:"out_of_sync,omitempty"`

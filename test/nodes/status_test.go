@@ -1,7 +1,9 @@
 package nodes
 
 import (
+	"context"
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,7 +15,9 @@ import (
 
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
@@ -157,6 +161,50 @@ func TestAHangingLinkIsReportedUntilItsReplicasHaveCaughtUp(t *testing.T) {
 		actortest.Elapse(10 * time.Second)
 		requireVBucketCounts(w, registry, map[string]int{})
 		w.RequireDocuments(written)
+	})
+}
+
+// The replica on n1 forgets three durable writes, and gets them again in a backfill. It is then in sync, but confirms nothing yet.
+func TestAClusterIsNotHealthyWhileDurableWritesWaitForABackfillToReachTheDisk(t *testing.T) {
+	long.Only(t)
+	clustertest.InVirtualTime(t, func(t *testing.T) {
+		a, registry := clustertest.Agents{}, prometheus.NewRegistry()
+		backfilling := func(o *kvnode.Options) { clustertest.LikeRealEngines(t)(o); o.CheckpointItems = 2 }
+		w := clustertest.NewWith(t, 2, 2, clustertest.Orders, backfilling, a.OnMembers(t), func(c *rebalance.Config) { c.Metrics = registry })
+		w.RequireDocuments(w.Write(16, ""))
+		vb := uint16(slices.IndexFunc(w.Map(), func(c vbmap.Chain) bool { return c.Active() == "n0" }))
+		write := func(key string) error {
+			ctx, cancel := context.WithTimeout(w.Ctx, time.Second)
+			defer cancel()
+			_, err := w.Client("n0").SetDurably(ctx, vb, key, nil, 0, 0, 0)
+			return err
+		}
+		unmet := func() []rebalance.Unmet {
+			unmet, err := w.Cluster.Unmet(w.Ctx, rebalance.Healthy)
+			require.NoError(t, err)
+			return unmet
+		}
+		actortest.Elapse(5 * time.Second)
+		w.Nodes["n1"].SetDiskRate(kvnode.DiskStalled)
+		require.NoError(t, errors.Join(write("a"), write("b"), write("c")))
+		w.Kill("n1")
+		w.Nodes["n1"].SetDiskRate(0)
+		clustertest.Network(t).Stall("agent-n1", w.Nodes["n0"].Addr(), true)
+		w.StartAgain("n1")
+		actortest.Elapse(3 * time.Second)
+		w.Nodes["n1"].SetDiskRate(kvnode.DiskStalled)
+		clustertest.Network(t).Stall("agent-n1", w.Nodes["n0"].Addr(), false)
+		actortest.Elapse(6 * time.Second)
+
+		require.Len(t, unmet(), 1)
+		assert.Equal(t, "orders: 1 vbucket cannot accept durable writes until n1 has written its replicas to disk", unmet()[0].Reason)
+		requireVBucketCounts(w, registry, map[string]int{"awaiting_disk": 1})
+		require.ErrorIs(t, write("d"), context.DeadlineExceeded)
+
+		w.Nodes["n1"].SetDiskRate(0)
+		actortest.Elapse(3 * time.Second)
+		assert.Empty(t, unmet())
+		assert.NoError(t, write("e"))
 	})
 }
 

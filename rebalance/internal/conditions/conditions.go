@@ -137,6 +137,10 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 	if n := b.Map.NotDurable; n > 0 {
 		add(n, ": %s cannot accept durable writes, because too few copies are up", count(n, "vbucket"))
 	}
+	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
+		n := b.Map.AwaitingDisk[node]
+		add(n, ": %s cannot accept durable writes until %s has written its replicas to disk", count(n, "vbucket"), node)
+	}
 	if n := b.Map.OutOfSync; n > 0 {
 		add(n, ": %s with a replica that is not in sync; a failover may be refused", count(n, "vbucket"))
 	}

@@ -38,7 +38,7 @@ func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statu
 
 var (
 	vbucketsDesc = newDesc("shearpin_bucket_vbuckets",
-		"VBuckets by problem: no_active, not_durable, too_few_replicas, out_of_sync, possible_loss.", "bucket", "problem")
+		"VBuckets by problem: no_active, not_durable, awaiting_disk, too_few_replicas, out_of_sync, possible_loss.", "bucket", "problem")
 	lagDesc = newDesc("shearpin_bucket_replication_lag",
 		"Changes that replicas had yet to receive at the last poll.", "bucket")
 )
@@ -68,9 +68,13 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 				lost[vb] = true
 			}
 		}
+		awaitingDisk := 0
+		for _, n := range is.AwaitingDisk {
+			awaitingDisk += n
+		}
 		for problem, n := range map[string]int{
 			"no_active": is.noActive, "not_durable": is.NotDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": is.OutOfSync,
-			"possible_loss": len(lost),
+			"awaiting_disk": awaitingDisk, "possible_loss": len(lost),
 		} {
 			gauge(out, vbucketsDesc, n, doc.Name, problem)
 		}

@@ -132,6 +132,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			bucket.Hold = hold.Error()
 		}
 		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = is.Losses, is.OutOfSync, is.NotDurable, is.Dead
+		bucket.Map.AwaitingDisk = is.AwaitingDisk
 		for _, stream := range is.Lagging {
 			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {
 				status.Advice = remedies(advice.Lagging(stream.Consumer, stream.Producer))

@@ -161,6 +161,8 @@ type Safety struct {
 	// Dead counts the vbuckets whose active node is up, but refuses clients or doesn't have the copy in active state. NotDurable counts the other
 	// vbuckets whose active node is up, but that can't take durable writes.
 	Dead, NotDurable int
+	// AwaitingDisk counts the vbuckets that have a majority, but whose durable writes wait for a replica's disk, by the replica's node.
+	AwaitingDisk map[string]int
 	// Lagging has, for each producer, the first stream whose replica has been behind for [longLag] or whose link seems slow.
 	Lagging []vbmap.Stream
 	// Unpolled are the nodes that are up, but have missed the last poll.
@@ -171,6 +173,13 @@ func (s *Safety) addLagging(stream vbmap.Stream) {
 	if !slices.ContainsFunc(s.Lagging, func(other vbmap.Stream) bool { return other.Producer == stream.Producer }) {
 		s.Lagging = append(s.Lagging, stream)
 	}
+}
+
+func (s *Safety) addAwaitingDisk(node string) {
+	if s.AwaitingDisk == nil {
+		s.AwaitingDisk = map[string]int{}
+	}
+	s.AwaitingDisk[node]++
 }
 
 // longLag is how long a replica must be behind before its link is suspected.
@@ -187,11 +196,16 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		}
 		replicas, stuck := lists.Keep(chain.Replicas(), up), false
 		gaps := t.Gaps(vb, replicas)
-		if t.dead(Key{vb, active}) {
+		absent := func(node string) bool { return !up(node) || gaps[node].Excluded }
+		waiting := lists.Keep(replicas, func(node string) bool { return !absent(node) && t.awaitsDisk(member{Key{vb, node}, active}) })
+		switch {
+		case t.dead(Key{vb, active}):
 			s.Dead++
-		} else if !Durable(Topology(chain, func(node string) bool { return !up(node) || gaps[node].Excluded })) {
+		case !Durable(Topology(chain, absent)):
 			s.NotDurable++
-		} else {
+		case len(waiting) > 0 && !Durable(Topology(chain, func(node string) bool { return absent(node) || slices.Contains(waiting, node) })):
+			s.addAwaitingDisk(waiting[0])
+		default:
 			stuck = t.watched.actives[Key{vb, active}].stuck
 		}
 		slow := func(node string) bool {
@@ -234,6 +248,17 @@ func (t *Tracker) dead(key Key) bool {
 	default:
 		return state != mcbp.VBucketActive && named && watched.state == state
 	}
+}
+
+// awaitsDisk reports whether a replica has received a durable write that its active had already decided at an earlier poll, but has neither confirmed
+// nor persisted it. The replica then confirms no later write either. That is usual after a backfill, until the backfill is on disk.
+func (t *Tracker) awaitsDisk(c member) bool {
+	latest := t.latest(c.Node)
+	is := latest.copies[c.VB]
+	return is.Persisted < is.Complete && slices.ContainsFunc(t.node(c.active).snapshots, func(s snapshot) bool {
+		decided := s.copies[c.VB].Completed
+		return latest.at.Sub(s.at) >= snapshotSpacing && max(is.HighPrepared, is.Persisted) < decided && decided <= is.Complete
+	})
 }
 
 // slowLink reports whether a replica's agent measures a lag above [maxLag]. The agent polls the active over the same route as the stream, so this

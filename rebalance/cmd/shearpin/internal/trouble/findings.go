@@ -107,6 +107,9 @@ func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
 		found = append(found, counted(Critical, b.Name, n, "cannot accept durable writes, because too few copies are up"))
 	}
+	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
+		found = append(found, counted(Warning, b.Name, b.Map.AwaitingDisk[node], "cannot accept durable writes until "+node+" has written its replicas to disk"))
+	}
 	if n := b.Map.OutOfSync; n > 0 {
 		found = append(found, counted(Warning, b.Name, n, "with a replica that is not in sync; a failover may be refused"))
 	}

@@ -50,7 +50,7 @@ export function showBucketList({ buckets }) {
     ["Quota per node", (b) => (b.quota_bytes ? size(b.quota_bytes) : "–")],
     ["Eviction", (b) => evictions[b.eviction] ?? "values"],
     ["Too few replicas", (b) => number(b.map.short)],
-    ["No durable writes", (b) => number(b.map.not_durable ?? 0)],
+    ["No durable writes", (b) => number(Object.values(b.map.awaiting_disk ?? {}).reduce((sum, n) => sum + n, b.map.not_durable ?? 0))],
   ], buckets.map((bucket) => [bucket.name, bucket])));
 }
 
