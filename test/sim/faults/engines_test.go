@@ -88,6 +88,7 @@ func (w *world) newEngine(m *machine) engine {
 	node, err := kvnode.Start(kvnode.Options{
 		Name: m.name, Listener: w.net.Listen(m.addr()), Dir: filepath.Join(m.dir, "data"), DiskNoSync: true, BucketsOnDemand: true,
 		AbortsWrongWrites: true, Faults: m.faults, DiskRate: m.diskRate, Dial: w.net.Dialer("engine-" + m.name),
+		CheckpointItems: 2, // so that replicas catch up by backfill, as they do on real engines
 	})
 	require.NoError(w.t, err)
 	return node
