@@ -5,8 +5,8 @@ type Condition string
 
 // The conditions. The command shearpin wait has flags of the same names.
 const (
-	// Healthy means that all active nodes and their agents are up, and every vbucket has its active and all replicas, in sync and able to confirm
-	// durable writes.
+	// Healthy means that all active nodes and their agents are up, and every vbucket has its active and all replicas, in sync. No durable writes
+	// wait for a backfill to reach a disk.
 	Healthy Condition = "healthy"
 	// Balanced means that no operation is running or pending, and a rebalance would have nothing to move.
 	Balanced Condition = "balanced"
