@@ -62,7 +62,7 @@ func (w *world) steppedBy(e rebalance.Event) {
 	switch e := e.(type) {
 	case cluster.ChainChanged:
 		w.stepped(afterChain)
-		if e.Bucket == buckets[0] && e.VB == 0 {
+		if e.Bucket == w.buckets[0].Name && e.VB == 0 {
 			w.stepped(afterFirstChain)
 		}
 	case cluster.VBucketStateSet:

@@ -90,7 +90,7 @@ func (w *world) checkHealthy() {
 		return
 	}
 	w.counts.claims.add("healthy")
-	if failing := w.failing(allVBuckets(), clientTimeout, (*client).writesDurably); len(failing) > 0 {
+	if failing := w.failing(w.allVBuckets(), clientTimeout, (*client).writesDurably); len(failing) > 0 {
 		w.accusef("the status has shown no problem for %v, but %v take no durable write", healthyFor, failing)
 	}
 }
@@ -150,7 +150,7 @@ func (w *world) unusableByMetrics() (count int) {
 }
 
 // unusable returns the vbuckets that clients can't read.
-func (w *world) unusable() []vbucket { return w.failing(allVBuckets(), 0, (*client).reads) }
+func (w *world) unusable() []vbucket { return w.failing(w.allVBuckets(), 0, (*client).reads) }
 
 // unchecked reports whether the status says that a new leader has yet to compare a bucket's map with those on its nodes. No copy is polled until then.
 func (w *world) unchecked(bucket string) bool {
@@ -168,7 +168,7 @@ func (w *world) checkUnusable() {
 	if !within(clientTimeout, func() bool {
 		unusable := w.unusable()
 		least, most = 0, 0
-		for _, at := range allVBuckets() {
+		for _, at := range w.allVBuckets() {
 			m := w.machines[w.activeOf(at)]
 			switch {
 			case m != nil && m.engine != nil && !m.frozen && !w.reaches(m.name), m != nil && (w.unresolved(m.name) || w.refusesLeader(m)):
@@ -196,7 +196,7 @@ func (w *world) checkAdvised() {
 		if auto := status.AutoFailover; len(status.Advice) > 0 || returning || auto != nil && auto.Rebuild != nil {
 			return true
 		}
-		broken = slices.DeleteFunc(allVBuckets(), func(at vbucket) bool {
+		broken = slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool {
 			chain := w.chainOf(at)
 			return len(chain.Members()) == len(chain) && w.takesDurableWrite(at) || !healthy(status) && w.hasRemedy(at)
 		})
@@ -226,7 +226,7 @@ func (w *world) probe() (checkHarmless func(command string)) {
 		return slices.DeleteFunc(vbs, func(at vbucket) bool { return slices.Contains(failing, at) })
 	}
 	recent := time.Since(w.rewired) < healthyFor
-	readable := working(allVBuckets(), (*client).reads)
+	readable := working(w.allVBuckets(), (*client).reads)
 	durable := working(slices.DeleteFunc(sound(slices.Clone(readable)), w.needsReadOnlyDisk), (*client).writesDurably)
 	status := w.status()
 	return func(command string) {
@@ -271,7 +271,7 @@ func (w *world) auditor() func(rebalance.Event) {
 	return func(event rebalance.Event) {
 		switch e := event.(type) {
 		case rebalance.FailoverStarted:
-			for _, at := range allVBuckets() {
+			for _, at := range w.allVBuckets() {
 				before[at] = w.chainOf(at)
 			}
 		case rebalance.FailoverEnded:
@@ -333,7 +333,7 @@ func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket
 
 // checkOneActive requires that the nodes which a failover has replaced acknowledge no durable write to their old vbuckets.
 func (w *world) checkOneActive(before map[vbucket]string) {
-	replaced := slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return before[at] == "" || w.chainOf(at).Contains(before[at]) })
+	replaced := slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return before[at] == "" || w.chainOf(at).Contains(before[at]) })
 	if refusing := w.failing(replaced, 0, func(c *client, at vbucket) bool {
 		c.only = before[at]
 		return c.write(at, mcbp.DurabilityMajority) == nil

@@ -54,6 +54,12 @@ func (w *world) chainOf(at vbucket) vbmap.Chain {
 	return doc.Map[at.vb]
 }
 
+func (w *world) serversOf(bucket string) []string {
+	doc, err := w.maps.Get(context.Background(), bucket)
+	assert.NoError(w.t, err)
+	return doc.Servers
+}
+
 func (w *world) activeOf(at vbucket) string { return w.chainOf(at).Active() }
 
 // do returns the node that has answered.
@@ -121,7 +127,7 @@ func (w *world) startWriters() (stop func()) {
 	var writers sync.WaitGroup
 	for _, level := range []mcbp.DurabilityLevel{0, mcbp.DurabilityMajority, mcbp.DurabilityPersistToMajority} {
 		writers.Go(func() {
-			c, all := w.newClient(), allVBuckets()
+			c, all := w.newClient(), w.allVBuckets()
 			defer c.close()
 			ticker := time.NewTicker(writeInterval)
 			defer ticker.Stop()
@@ -148,7 +154,7 @@ func (w *world) startWriters() (stop func()) {
 // writeWithOldMaps sends durable writes to the previous active of each vbucket, like a client on the other side of a partition. Whatever is
 // acknowledged there must not be lost either, until an operator allows two actives.
 func (w *world) writeWithOldMaps(ctx context.Context) {
-	c, all := w.newClient(), allVBuckets()
+	c, all := w.newClient(), w.allVBuckets()
 	defer c.close()
 	ticker := time.NewTicker(writeInterval)
 	defer ticker.Stop()
@@ -167,7 +173,7 @@ func (w *world) writeWithOldMaps(ctx context.Context) {
 
 // writeLast makes a durable write to one of a node's actives, and returns as soon as it is acknowledged.
 func (w *world) writeLast(m *machine) {
-	actives := slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return w.activeOf(at) != m.name })
+	actives := slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) != m.name })
 	if len(actives) > 0 {
 		c := w.newClient()
 		defer c.close()

@@ -62,7 +62,7 @@ func TestClocksTheRebuildIsNotDelayed(t *testing.T) {
 
 // loseWrites wipes both copies of a vbucket that n1 has no part in.
 func (w *world) loseWrites() {
-	all := allVBuckets()
+	all := w.allVBuckets()
 	chain := w.chainOf(all[slices.IndexFunc(all, func(at vbucket) bool { return !w.chainOf(at).Contains("n1") && len(w.chainOf(at).Members()) == 2 })])
 	for _, step := range []string{"stop ", "wipe ", "start "} {
 		w.tell(step+chain[0], step+chain[1])

@@ -25,13 +25,6 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-const vbuckets = 4
-
-// filesBucket builds its new copies from files.
-const filesBucket = "stock"
-
-var buckets = []string{"orders", filesBucket}
-
 // shape is the kind of cluster.
 type shape struct {
 	nodes, replicas int
@@ -39,6 +32,8 @@ type shape struct {
 	spares int
 	// agents means that nodes have agents, and that the managers' store has a lease.
 	agents bool
+	// declared has the buckets, as [world.parseBucket] reads them. Nil means the usual two.
+	declared []string
 	// onlyDCP gives filesBucket the default settings.
 	onlyDCP bool
 	// young means that the story begins as soon as the buckets exist.
@@ -61,6 +56,7 @@ type world struct {
 
 	machines map[string]*machine
 	names    []string
+	buckets  []bucket
 	store    store.Store
 	maps     *store.Buckets
 	// manager is nil while none runs. endLease takes its store away.
@@ -146,14 +142,9 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 		w.startEngine(m)
 		w.startAgent(m)
 	}
+	w.declareBuckets()
 	w.startManager()
-	for _, name := range buckets {
-		config := rebalance.BucketConfig{Name: name, VBuckets: vbuckets, Replicas: s.replicas}
-		if name == filesBucket && !s.onlyDCP {
-			config.Eviction, config.Copy = rebalance.FullEviction, rebalance.CopyFiles
-		}
-		require.NoError(t, w.manager.CreateBucket(t.Context(), config))
-	}
+	w.createBuckets()
 	return w
 }
 

@@ -21,7 +21,7 @@ func TestAFailedOverNodeIsDemotedDuringARebalance(t *testing.T) {
 			t.Parallel()
 			inTime(t, func(t *testing.T) {
 				w := newWorld(t, shape{nodes: 4, replicas: 1, agents: agents}, 1, new(counts))
-				at := vbucket{buckets[0], 1}
+				at := vbucket{firstBucket, 1}
 				stale := w.newClient()
 				defer stale.close()
 				stale.only = w.activeOf(at)

@@ -18,7 +18,7 @@ import (
 
 // oldCopiesOn counts a node's copies of the first bucket that have the document "old".
 func (w *world) oldCopiesOn(node string) (count int) {
-	client, err := kv.Connect(w.t.Context(), w.endpoint(node), buckets[0])
+	client, err := kv.Connect(w.t.Context(), w.endpoint(node), firstBucket)
 	require.NoError(w.t, err)
 	defer client.Close()
 	for vb := range uint16(vbuckets) {
@@ -40,7 +40,7 @@ func withFilledBucket(t *testing.T, f func(w *world)) {
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, shape{nodes: 4, replicas: 1, agents: true}, 1, new(counts))
 		for vb := range uint16(vbuckets) {
-			client, err := kv.Connect(t.Context(), w.endpoint(w.activeOf(vbucket{buckets[0], vb})), buckets[0])
+			client, err := kv.Connect(t.Context(), w.endpoint(w.activeOf(vbucket{firstBucket, vb})), firstBucket)
 			require.NoError(t, err)
 			_, err = client.SetDurably(t.Context(), vb, "old", nil, 0, 0, 0)
 			require.NoError(t, err)
@@ -62,10 +62,10 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 		t.Run("flush, "+name, func(t *testing.T) {
 			withFilledBucket(t, func(w *world) {
 				w.tell(story...)
-				change, err := w.manager.FlushBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+				change, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
 				require.NoError(w.t, err)
 				assert.Equal(w.t, []string{"n3"}, change.Waiting)
-				w.ledger.warnedOfAll(buckets[0], 0, 1, 2, 3)
+				w.ledger.warnedOfAll(firstBucket, 0, 1, 2, 3)
 				w.recover()
 				for _, node := range w.names {
 					assert.Zero(w.t, w.oldCopiesOn(node), node)
@@ -76,7 +76,7 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 		t.Run("delete, "+name, func(t *testing.T) {
 			withFilledBucket(t, func(w *world) {
 				w.tell(story...)
-				change, err := w.manager.DeleteBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+				change, err := w.manager.DeleteBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
 				require.NoError(w.t, err)
 				assert.Equal(w.t, []string{"n3"}, change.Waiting)
 				w.tell("start n3", "start-agent n3", "mend-network")
@@ -84,7 +84,7 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 				if w.failedOver() != nil {
 					require.NoError(w.t, w.manager.AddBack(w.t.Context(), "n3"))
 				}
-				require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: buckets[0], VBuckets: vbuckets, Replicas: 1}))
+				require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: firstBucket, VBuckets: vbuckets, Replicas: 1}))
 				assert.Zero(w.t, w.oldCopiesOn("n3"))
 			})
 		})
@@ -95,7 +95,7 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 func TestFlushedDocumentsDoNotReturnFromANodeThatIsStillUnreachable(t *testing.T) {
 	withFilledBucket(t, func(w *world) {
 		w.tell("drop manager n2", "drop manager n3", "wait 10s")
-		_, err := w.manager.FlushBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+		_, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
 		require.NoError(w.t, err)
 		w.tell("mend manager n3", "wait 30s", "stop n3", "start n3", "wait 60s")
 		assert.Positive(w.t, w.oldCopiesOn("n2"))
@@ -106,7 +106,7 @@ func TestFlushedDocumentsDoNotReturnFromANodeThatIsStillUnreachable(t *testing.T
 // Both copies of vb 1 are out of the manager's reach, so they go on acknowledging durable writes.
 func TestAFlushReportsTheWritesThatItErasesLater(t *testing.T) {
 	withFilledBucket(t, func(w *world) {
-		at := vbucket{buckets[0], 1}
+		at := vbucket{firstBucket, 1}
 		cut := slices.Sorted(slices.Values(w.chainOf(at)))
 		w.tell("cut "+strings.Join(cut, " "), "wait 10s")
 		change, err := w.manager.FlushBucket(w.t.Context(), at.bucket, rebalance.DiscardDocuments())
@@ -131,7 +131,7 @@ func TestAFlushReportsTheWritesThatItErasesLater(t *testing.T) {
 func TestAFlushReportsNoLossOnAnEngineThatWasNotRunning(t *testing.T) {
 	withFilledBucket(t, func(w *world) {
 		w.tell("stop n3", "wait 10s")
-		change, err := w.manager.FlushBucket(w.t.Context(), buckets[0], rebalance.DiscardDocuments())
+		change, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
 		require.NoError(w.t, err)
 		assert.Equal(w.t, []string{"n3"}, change.Waiting)
 		assert.Empty(w.t, change.Serving)

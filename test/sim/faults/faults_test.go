@@ -4,6 +4,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -79,6 +80,7 @@ func (c *counts) String() string {
 //	auto KEY=VALUE...                       switch automatic failover on, with settings as in its JSON
 //	incidents                               say what it has done, without the details
 //	durable VB                              say whether a vbucket of the first bucket takes a durable write
+//	buckets                                 say for each whether it serves reads and durable writes, and has a possible loss
 //	usable                                  say whether clients can read all vbuckets, and check the count in the status
 //	status                                  say what the status shows
 //	found BUCKET NODE                       say whether the node's durable writes that were lost are back
@@ -140,7 +142,9 @@ func (w *world) step(line string) (outcome string) {
 	case "durable":
 		vb, err := strconv.Atoi(words[1])
 		require.NoError(w.t, err)
-		return fmt.Sprintf("durable write to vb %d: %v", vb, w.takesDurableWrite(vbucket{buckets[0], uint16(vb)}))
+		return fmt.Sprintf("durable write to vb %d: %v", vb, w.takesDurableWrite(vbucket{w.buckets[0].Name, uint16(vb)}))
+	case "buckets":
+		return w.describeBuckets()
 	case "usable":
 		unusable := w.unusable()
 		assert.Len(w.t, unusable, unusableBy(w.status()), "the status has the wrong count")
@@ -204,7 +208,7 @@ func (w *world) step(line string) (outcome string) {
 
 func (w *world) withoutActives() *machine {
 	i := slices.IndexFunc(w.names, func(name string) bool {
-		return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == name })
+		return !slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == name })
 	})
 	require.GreaterOrEqual(w.t, i, 0, "each node has an active")
 	return w.machines[w.names[i]]
@@ -240,6 +244,9 @@ func TestStories(t *testing.T) {
 		d.ScanArgs(t, "replicas", &s.replicas)
 		d.MaybeScanArgs(t, "spares", &s.spares)
 		d.MaybeScanArgs(t, "seed", &seed)
+		if buckets, ok := d.Arg("buckets"); ok {
+			s.declared = buckets.Vals
+		}
 		story, expected := strings.Split(strings.ReplaceAll(d.Input, "\n", ", "), ", "), strings.TrimSpace(d.Expected)
 		top.Run(d.Cmd, func(t *testing.T) {
 			t.Parallel()
@@ -249,12 +256,11 @@ func TestStories(t *testing.T) {
 		})
 		return d.Expected
 	}
-	datadriven.RunTest(t, "testdata/stories", tell)
-	datadriven.RunTest(t, "testdata/healing", tell)
-	datadriven.RunTest(t, "testdata/partitions", tell)
-	datadriven.RunTest(t, "testdata/recovery", tell)
-	datadriven.RunTest(t, "testdata/steps", tell)
-	datadriven.RunTest(t, "testdata/surroundings", tell)
+	files, err := filepath.Glob("testdata/*")
+	require.NoError(t, err)
+	for _, file := range files {
+		datadriven.RunTest(t, file, tell)
+	}
 }
 
 func TestRandomFaults(t *testing.T) {

@@ -200,7 +200,7 @@ func (c *chaos) startStaleWriter() (stop func()) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var writer sync.WaitGroup
 	writer.Go(func() {
-		client, all := c.newClient(), allVBuckets()
+		client, all := c.newClient(), c.allVBuckets()
 		defer client.close()
 		ticker := time.NewTicker(writeInterval)
 		defer ticker.Stop()
@@ -225,9 +225,7 @@ func (c *chaos) startStaleWriter() (stop func()) {
 }
 
 func (c *chaos) serves(node string, at vbucket) bool {
-	doc, err := c.maps.Get(context.Background(), at.bucket)
-	assert.NoError(c.t, err)
-	return slices.Contains(doc.Servers, node)
+	return slices.Contains(c.serversOf(at.bucket), node)
 }
 
 // account gives each lost write its reason. The ledger has already failed the test for those that were lost in silence.

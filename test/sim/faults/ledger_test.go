@@ -118,7 +118,7 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 	c := w.newClient()
 	defer c.close()
 	missing = map[vbucket][]write{}
-	for _, at := range allVBuckets() {
+	for _, at := range w.allVBuckets() {
 		if m := w.machines[w.activeOf(at)]; m == nil || m.frozen {
 			unread = append(unread, at)
 			continue
@@ -177,13 +177,4 @@ func (w *world) judge(missing map[vbucket][]write) {
 				time.Now().Format(time.TimeOnly), len(silent), at, silent[0], silent[len(silent)-1], w.ledger.warnings[at])
 		}
 	}
-}
-
-func allVBuckets() (all []vbucket) {
-	for vb := range uint16(vbuckets) {
-		for _, bucket := range buckets {
-			all = append(all, vbucket{bucket, vb})
-		}
-	}
-	return all
 }

@@ -56,7 +56,7 @@ func (w *world) killInTakeover(m *machine) {
 	w.killEngine(m)
 	w.rewire()
 	elapse(time.Second)
-	require.False(w.t, slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == m.name }), "the move has gone too far")
+	require.False(w.t, slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == m.name }), "the move has gone too far")
 }
 
 // deafen makes an engine stop reading from the connections of its DCP consumers, or lets it go on.

@@ -120,7 +120,7 @@ func (w *world) updateIsolation(m *machine) {
 		works = w.wiring.sound
 	}
 	unreachable := !works(managerHost, m.name) || !works(m.name, m.name) || w.agents && m.agent == nil
-	isolated := unreachable && !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool {
+	isolated := unreachable && !slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool {
 		chain := w.chainOf(at)
 		return chain.Active() == m.name && slices.ContainsFunc(chain.Replicas(), func(replica string) bool {
 			return w.agents && w.wiring.passes(managerHost, replica) && w.wiring.passes(replica, m.name)

@@ -143,7 +143,7 @@ func (w *world) enter(words []string) string {
 
 func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest) error {
 	began, actives := time.Now(), map[vbucket]string{}
-	for _, at := range allVBuckets() {
+	for _, at := range w.allVBuckets() {
 		actives[at] = w.activeOf(at)
 	}
 	var report *rebalance.FailoverReport
@@ -348,7 +348,7 @@ func (w *world) recover() {
 }
 
 func (w *world) takesDurableWrites() bool {
-	return !slices.ContainsFunc(allVBuckets(), func(at vbucket) bool { return !w.takesDurableWrite(at) })
+	return !slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return !w.takesDurableWrite(at) })
 }
 
 func (w *world) takesDurableWrite(at vbucket) bool {
@@ -404,10 +404,8 @@ func (w *world) checkSnapshots() error {
 	if _, err := w.manager.Janitor(w.t.Context()); err != nil {
 		return err
 	}
-	doc, err := w.maps.Get(w.t.Context(), filesBucket)
-	require.NoError(w.t, err)
 	for _, m := range w.machines {
-		if m.starts > 1 && !slices.Contains(doc.Servers, m.name) {
+		if m.starts > 1 && slices.ContainsFunc(w.buckets, func(b bucket) bool { return !slices.Contains(w.serversOf(b.Name), m.name) }) {
 			continue
 		}
 		require.NoError(w.t, filepath.WalkDir(m.dir, func(path string, entry fs.DirEntry, err error) error {

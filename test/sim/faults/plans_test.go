@@ -16,7 +16,7 @@ import (
 )
 
 func (w *world) copiesOn(node string) int {
-	return len(slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return !w.chainOf(at).Contains(node) }))
+	return len(slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return !w.chainOf(at).Contains(node) }))
 }
 
 // selfHealing runs a test on a cluster that fails nodes over, rebuilds their replicas and adds them back.
@@ -101,7 +101,7 @@ func TestNoCommandIsAdvisedForANodeThatReturnsByItself(t *testing.T) {
 					w.tell(strings.Split(step, ", ")...)
 					for range 20 {
 						require.Empty(t, w.advised(), "after %s", step)
-						explanation, err := w.manager.Explain(t.Context(), buckets[0], 0)
+						explanation, err := w.manager.Explain(t.Context(), firstBucket, 0)
 						require.NoError(t, err)
 						for _, f := range explanation.Findings {
 							require.NotContains(t, fmt.Sprint(f.Remedies), "add-back")

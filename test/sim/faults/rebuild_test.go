@@ -72,7 +72,7 @@ func (w *world) block(node string, vb uint16) (unblock func()) {
 
 // withoutReplica returns the vbuckets whose chains have an empty slot.
 func (w *world) withoutReplica() []vbucket {
-	return slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return len(w.chainOf(at).Members()) > 1 })
+	return slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return len(w.chainOf(at).Members()) > 1 })
 }
 
 func (w *world) tell(lines ...string) {

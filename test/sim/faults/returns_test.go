@@ -66,7 +66,7 @@ func (w *world) writeTo(node string) map[vbucket][]string {
 	c, keys := w.newClient(), map[vbucket][]string{}
 	defer c.close()
 	c.only = node
-	for _, at := range allVBuckets() {
+	for _, at := range w.allVBuckets() {
 		key := w.ledger.newKey()
 		if _, err := c.do(at, &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte(key)}); err == nil {
 			keys[at] = []string{key}
@@ -108,7 +108,7 @@ func (w *world) awaitWhole() { w.await("the return", time.Second, w.whole) }
 
 func (w *world) chains() map[string]vbmap.Map {
 	all := map[string]vbmap.Map{}
-	for _, at := range allVBuckets() {
+	for _, at := range w.allVBuckets() {
 		all[at.bucket] = append(all[at.bucket], w.chainOf(at))
 	}
 	return all
@@ -177,7 +177,7 @@ func TestANodeThatWasCutOffReturns(t *testing.T) {
 				}
 				w.await("the return", time.Second, func() bool { return w.status().AutoFailover.Count == 0 })
 				assert.Equal(t, before, w.chains(), "the spare n3 gets nothing")
-				assert.Len(t, w.status().Saved, len(buckets))
+				assert.Len(t, w.status().Saved, len(w.buckets))
 				assert.Empty(t, w.status().Incidents[0].ToDo)
 				w.requireOnlySaved(keys)
 				assert.True(t, w.takesDurableWrites())
@@ -281,7 +281,7 @@ func TestSavingIsInterrupted(t *testing.T) {
 			t.Parallel()
 			inTime(t, func(t *testing.T) {
 				w := newWorld(t, shape{nodes: 3, replicas: 1, agents: true, onlyDCP: true}, 1, new(counts))
-				first := allVBuckets()[slices.IndexFunc(allVBuckets(), func(at vbucket) bool { return at.bucket == buckets[0] && w.activeOf(at) == "n1" })]
+				first := w.allVBuckets()[slices.IndexFunc(w.allVBuckets(), func(at vbucket) bool { return at.bucket == firstBucket && w.activeOf(at) == "n1" })]
 				keys := w.diverge()
 				node, err := kv.Connect(t.Context(), kv.Endpoint{Addr: "n1:11210", Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, first.bucket)
 				require.NoError(t, err)
@@ -446,7 +446,7 @@ func (r *returns) startStaleWriter() (stop func()) {
 		ticker := time.NewTicker(2 * time.Second)
 		defer ticker.Stop()
 		for ; ctx.Err() == nil; <-ticker.C {
-			doc, err := r.maps.Get(context.Background(), buckets[0])
+			doc, err := r.maps.Get(context.Background(), firstBucket)
 			assert.NoError(r.t, err)
 			for _, node := range r.names {
 				if !slices.Contains(doc.Servers, node) {

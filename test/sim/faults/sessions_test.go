@@ -36,7 +36,7 @@ const (
 func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
 	var rushing sync.WaitGroup
 	defer rushing.Wait()
-	c, all := w.newClient(), allVBuckets()
+	c, all := w.newClient(), w.allVBuckets()
 	defer c.close()
 	for _, at := range all {
 		_ = c.setSession(at, lasting, 0) // otherwise the first touch makes it
@@ -79,7 +79,7 @@ func (w *world) rush(ctx context.Context, node string) {
 	c := w.newClient()
 	defer c.close()
 	c.only = node
-	waiting := slices.DeleteFunc(allVBuckets(), func(at vbucket) bool { return w.activeOf(at) != node })
+	waiting := slices.DeleteFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) != node })
 	ticker := time.NewTicker(rushInterval)
 	defer ticker.Stop()
 	for end := time.Now().Add(rushFor); len(waiting) > 0 && ctx.Err() == nil && time.Now().Before(end); <-ticker.C {

@@ -21,7 +21,7 @@ func TestReplicasAreEqualInACollectionWithMaxTTL(t *testing.T) {
 		w := newWorld(t, shape{nodes: 3, replicas: 2, agents: true}, 1, new(counts))
 		limited := kv.Manifest{UID: 1, Text: []byte(`{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0","maxTTL":3600}]}]}`)}
 		for _, m := range w.machines {
-			engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr(), Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, buckets[0])
+			engine, err := kv.Connect(t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr(), Dial: w.net.Dialer(memnet.Observer), Credentials: credentials()}, firstBucket)
 			require.NoError(t, err)
 			require.NoError(t, engine.SetManifest(t.Context(), limited))
 			require.NoError(t, engine.Close())
@@ -30,10 +30,10 @@ func TestReplicasAreEqualInACollectionWithMaxTTL(t *testing.T) {
 		defer writer.close()
 		const writes = 400
 		for i := range writes {
-			require.NoError(t, writer.write(vbucket{buckets[0], uint16(i % vbuckets)}, 0))
+			require.NoError(t, writer.write(vbucket{firstBucket, uint16(i % vbuckets)}, 0))
 			elapse(10 * time.Millisecond)
 		}
-		report, err := w.manager.VerifyReplicas(t.Context(), buckets[0], rebalance.VerifyRequest{Documents: true})
+		report, err := w.manager.VerifyReplicas(t.Context(), firstBucket, rebalance.VerifyRequest{Documents: true})
 		require.NoError(t, err)
 		assert.Empty(t, report.Differences)
 		assert.Equal(t, 2*writes, report.DocumentsRead)
