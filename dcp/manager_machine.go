@@ -43,8 +43,9 @@ type managerMachine struct {
 	batches map[replicationKey]*batch
 	sent    map[callID]*batch
 	nextID  callID
-	// streamRequests is [Status].StreamRequests.
-	streamRequests uint64
+	// streamRequests is [Status].StreamRequests, and vbucketRequests the same for each vbucket.
+	streamRequests  uint64
+	vbucketRequests map[uint16]uint64
 	// foreignSearch looks for connections of others that may hold a vbucket we want.
 	foreignSearch foreignSearch
 	// rebuilding is the replication whose outdated connections are being replaced.
@@ -66,6 +67,8 @@ func newManagerMachine(bucket, consumer string, conns int, limits Limits) *manag
 		batches:      map[replicationKey]*batch{},
 		sent:         map[callID]*batch{},
 		unfenced:     map[replicationKey]*unfenced{},
+
+		vbucketRequests: map[uint16]uint64{},
 	}
 }
 
@@ -366,6 +369,7 @@ func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, chang
 	}
 	if s.backlog += len(changes); changes[len(changes)-1].Kind != opClose {
 		m.streamRequests++
+		m.vbucketRequests[w.replica.vb]++
 	}
 	b, ok := m.batches[key]
 	if !ok {

@@ -97,6 +97,16 @@ func TestAStreamRequestIsCountedBeforeItIsAnswered(t *testing.T) {
 	assert.EqualValues(t, 1, d.m.status().StreamRequests, "closing a stream is no request")
 }
 
+func TestAVBucketHasNoRequestCountWhileItsRequestIsUnanswered(t *testing.T) {
+	d := newDesk(t)
+	d.done(d.apply(1, "a", map[uint16]string{1: "n1", 2: "n1"}))
+	again := d.apply(1, "a", map[uint16]string{2: "n1"})
+	assert.Equal(t, map[uint16]uint64{1: 1}, d.m.status().VBucketRequests)
+	d.done(again)
+	d.done(d.apply(1, "a", map[uint16]string{1: ""}))
+	assert.Equal(t, map[uint16]uint64{1: 1, 2: 2}, d.m.status().VBucketRequests, "a count outlasts its stream")
+}
+
 func TestAFailedTakeoverLeavesNoGhost(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)

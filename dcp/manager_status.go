@@ -28,6 +28,9 @@ type Status struct {
 	// StreamRequests counts the streams that the manager has begun to open or restore, whatever came of them. As long as it stays the same, every
 	// copy gets its changes from one stream.
 	StreamRequests uint64
+	// VBucketRequests is that count for each vbucket. A vbucket is left out while one of its
+	// requests is unanswered.
+	VBucketRequests map[uint16]uint64 `json:"-"`
 }
 
 // ReplicationStatus is a snapshot of one replication.
@@ -52,7 +55,7 @@ type ReplicationStatus struct {
 // status returns a snapshot.
 func (m *managerMachine) status() Status {
 	status := Status{
-		Bucket: m.bucket, Consumer: m.consumer, Epoch: m.epoch, StreamRequests: m.streamRequests,
+		Bucket: m.bucket, Consumer: m.consumer, Epoch: m.epoch, StreamRequests: m.streamRequests, VBucketRequests: m.answeredRequests(),
 		Desired: map[uint16]string{}, KeptApart: map[uint16]time.Time{}, Held: map[uint16]uint64{},
 	}
 	streams := map[replicationKey][]uint16{}
@@ -86,10 +89,23 @@ func (m *managerMachine) status() Status {
 	return status
 }
 
+// answeredRequests returns [Status].VBucketRequests.
+func (m *managerMachine) answeredRequests() map[uint16]uint64 {
+	counts := maps.Clone(m.vbucketRequests)
+	for _, b := range m.sent {
+		for _, change := range b.changes {
+			if change.Kind != opClose {
+				delete(counts, change.VB)
+			}
+		}
+	}
+	return counts
+}
+
 // clone returns a status that shares no memory with s, except for Heard. It is much cheaper than a new snapshot.
 func (s Status) clone() Status {
 	s.Desired, s.KeptApart, s.Held, s.Orphaned = maps.Clone(s.Desired), maps.Clone(s.KeptApart), maps.Clone(s.Held), slices.Clone(s.Orphaned)
-	s.Links = slices.Clone(s.Links)
+	s.Links, s.VBucketRequests = slices.Clone(s.Links), maps.Clone(s.VBucketRequests)
 	for i, link := range s.Links {
 		s.Links[i].Streams = slices.Clone(link.Streams)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
@@ -26,6 +27,17 @@ func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies
 	if client == nil || !nothingPersisted(copies) {
 		return nil
 	}
+	ephemeral, err := e.isEphemeral(ctx, client)
+	if ephemeral {
+		for vb, info := range copies {
+			info.PersistedSeqno = info.HighSeqno
+			copies[vb] = info
+		}
+	}
+	return err
+}
+
+func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (bool, error) {
 	kind := e.known.Load()
 	if kind == nil || kind.client != client {
 		kind = &bucketKind{client: client}
@@ -33,17 +45,32 @@ func (e *ephemeralCopies) correct(ctx context.Context, client *kv.Client, copies
 			kind.ephemeral = kind.ephemeral || key == "ep_bucket_type" && value == string(cluster.Ephemeral)
 		})
 		if err != nil {
-			return err
+			return false, err
 		}
 		e.known.Store(kind)
 	}
-	if kind.ephemeral {
-		for vb, is := range copies {
-			is.PersistedSeqno = is.HighSeqno
-			copies[vb] = is
-		}
+	return kind.ephemeral, nil
+}
+
+// noteBuilt reads an ephemeral copy that has just reached a seqno in a move. The copy may enter the
+// map and lose its active before the next poll, and snapshots.go then needs an earlier reading.
+func (a *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, a.Limits.Query)
+	defer cancel()
+	client, err := a.nodes.main.Client(ctx)
+	if err != nil {
+		return err
 	}
-	return nil
+	if ephemeral, err := a.ephemeral.isEphemeral(ctx, client); !ephemeral {
+		return err
+	}
+	reading := a.snapshots.begin(client, dcp.Status{})
+	info, err := client.VBucketSeqno(ctx, vb)
+	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
+		// High itself proves nothing, because the next snapshot may begin while the engine answers.
+		a.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
+	}
+	return err
 }
 
 // nothingPersisted reports whether there are changes, and none is on disk. Other buckets needn't be asked for their kind.

@@ -41,6 +41,10 @@ func (a *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
 		err := a.nodes.persistence.wait(ctx, r.VB, r.Seqno)
 		if errors.Is(err, mcbp.StatusTemporaryFailure) {
 			return workercmd.Persisted{Again: true}, nil
+		} else if err == nil {
+			if err := a.noteBuilt(ctx, r.VB, r.Seqno); err != nil { // the next poll reads the copy too
+				a.log.Debug("new_copy_not_read", "vb", r.VB, "err", err)
+			}
 		}
 		return workercmd.Persisted{}, err
 	case workercmd.ReadDownload:

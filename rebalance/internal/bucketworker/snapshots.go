@@ -1,6 +1,8 @@
 package bucketworker
 
 import (
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/shearpin/shearpin/dcp"
@@ -18,14 +20,18 @@ import (
 //     old end. So an end only counts if its marker arrived while the current stream was live.
 //
 // Both rest on what the engine has applied. What the relay has passed on may still be in a socket's buffer.
+//
+// Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
+// streams. An ephemeral replica has no disk to fall back on: without the proof it counts as empty.
 
-// snapshotReading is a reading of the copies, with the state of their streams.
+// snapshotReading is a reading of some copies, with the state of their streams.
 type snapshotReading struct {
 	client *kv.Client
-	// resets counts the commands that may delete or roll back a copy, and requests the streams that were requested, both before the engine was asked.
-	resets   commandCount
-	requests uint64
-	// live are the vbuckets that had a live stream then, with no request pending on its connection.
+	// resets and requests are the counts of ended resets and of each vbucket's stream requests, from
+	// before the engine was asked.
+	resets   uint64
+	requests map[uint16]uint64
+	// live are the vbuckets that had a live stream then, and no pending request for another one.
 	live     map[uint16]bool
 	previous *snapshotReading
 	copies   map[uint16]kv.VBucketInfo
@@ -33,52 +39,78 @@ type snapshotReading struct {
 	marked map[uint16]bool
 }
 
+// copyResets tracks the resets of one copy: the commands that may delete it or roll it back.
+type copyResets struct {
+	running int
+	// last is the tracker's count of ended resets, including the copy's last one.
+	last uint64
+	// failed means that one has failed, and may yet take effect unless the copy has a live stream.
+	failed bool
+}
+
 // snapshotTracker raises the complete seqnos of replicas to what successive readings prove. It is safe for concurrent use.
 type snapshotTracker struct {
 	mu     sync.Mutex
-	resets commandCount
-	// resetFailed means that such a command has failed, and may yet take effect on a copy without a live stream.
-	resetFailed bool
-	last        *snapshotReading
+	ended  uint64
+	resets map[uint16]*copyResets
+	last   *snapshotReading
+	// built has readings of single copies that moves have built, which may be newer than last.
+	built map[uint16]*snapshotReading
 }
 
-// keepsData reports whether a command neither deletes a copy nor lets one roll back.
-func keepsData(command workercmd.Change) bool {
+// resetBy returns the copies that a command may delete or roll back.
+func resetBy(command workercmd.Change) []uint16 {
 	switch c := command.(type) {
-	case workercmd.SetState, workercmd.SetStream, workercmd.EndStreams, workercmd.EnableTraffic, workercmd.Release:
-		return true
+	case workercmd.DeleteCopy:
+		return []uint16{c.VB}
+	case workercmd.LoadFiles:
+		return []uint16{c.VB}
 	case workercmd.ApplyStates:
-		return len(c.Delete) == 0
+		return c.Delete
 	case workercmd.OpenStreams:
-		return c.Resume
+		if !c.Resume {
+			return slices.Collect(maps.Keys(c.Streams))
+		}
 	}
-	return false
+	return nil
 }
 
-// reset must be called before a command that may delete or roll back a copy. Call the returned function with its result.
-func (t *snapshotTracker) reset() (ended func(error)) {
+// reset must be called before a command that may delete or roll back some copies. Call the returned
+// function with its result.
+func (t *snapshotTracker) reset(vbs ...uint16) (ended func(error)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.resets.begun++
+	if t.resets == nil {
+		t.resets = map[uint16]*copyResets{}
+	}
+	for _, vb := range vbs {
+		if t.resets[vb] == nil {
+			t.resets[vb] = &copyResets{}
+		}
+		t.resets[vb].running++
+	}
 	return func(err error) {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.resets.ended++
-		t.resetFailed = t.resetFailed || err != nil
+		t.ended++
+		for _, vb := range vbs {
+			r := t.resets[vb]
+			r.running, r.last, r.failed = r.running-1, t.ended, r.failed || err != nil
+		}
 	}
 }
 
 // begin starts a reading. It must be called before the engine is asked, with a fresh status of the replications.
 func (t *snapshotTracker) begin(client *kv.Client, status dcp.Status) *snapshotReading {
-	r := &snapshotReading{client: client, requests: status.StreamRequests, live: map[uint16]bool{}, marked: map[uint16]bool{}}
+	r := &snapshotReading{client: client, requests: status.VBucketRequests, live: map[uint16]bool{}, marked: map[uint16]bool{}}
 	for _, link := range status.Links {
 		for _, vb := range link.Streams {
-			r.live[vb] = link.Backlog == 0
+			_, r.live[vb] = r.requests[vb]
 		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	r.resets, r.previous = t.resets, t.last
+	r.resets, r.previous = t.ended, t.last
 	return r
 }
 
@@ -88,21 +120,42 @@ func (t *snapshotTracker) finish(r *snapshotReading, copies map[uint16]kv.VBucke
 	defer t.mu.Unlock()
 	before := r.previous
 	r.previous, r.copies, t.last = nil, copies, r
-	if before == nil || r.client == nil || before.client != r.client || before.resets != t.resets || t.resets.begun != t.resets.ended {
-		return
-	}
-	for vb, is := range copies {
-		was := before.copies[vb]
-		if was.UUID != is.UUID || was.HighSeqno > is.HighSeqno || t.resetFailed && !before.live[vb] {
-			continue
-		}
-		is.CompleteSeqno = max(is.CompleteSeqno, was.CompleteSeqno)
-		if before.live[vb] && before.requests == status.StreamRequests {
-			if before.marked[vb] && was.SnapshotEnd <= is.HighSeqno {
-				is.CompleteSeqno = max(is.CompleteSeqno, was.SnapshotEnd)
+	for vb, now := range copies {
+		for _, earlier := range [...]*snapshotReading{before, t.built[vb]} {
+			if !t.hasOnlyGrown(vb, earlier, r) {
+				continue
 			}
-			r.marked[vb] = before.marked[vb] || is.SnapshotEnd > max(was.SnapshotEnd, was.HighSeqno)
+			was := earlier.copies[vb]
+			now.CompleteSeqno = max(now.CompleteSeqno, was.CompleteSeqno)
+			if earlier.live[vb] && earlier.requests[vb] == status.VBucketRequests[vb] {
+				if earlier.marked[vb] && was.SnapshotEnd <= now.HighSeqno {
+					now.CompleteSeqno = max(now.CompleteSeqno, was.SnapshotEnd)
+				}
+				r.marked[vb] = earlier.marked[vb] || now.SnapshotEnd > max(was.SnapshotEnd, was.HighSeqno)
+			}
 		}
-		copies[vb] = is
+		copies[vb] = now
 	}
+}
+
+// finishBuilt keeps the reading of a single copy.
+func (t *snapshotTracker) finishBuilt(r *snapshotReading, vb uint16, info kv.VBucketInfo) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.built == nil {
+		t.built = map[uint16]*snapshotReading{}
+	}
+	t.built[vb] = &snapshotReading{client: r.client, resets: r.resets, copies: map[uint16]kv.VBucketInfo{vb: info}}
+}
+
+// hasOnlyGrown reports whether a copy still has all that it had at an earlier reading, which may be nil.
+func (t *snapshotTracker) hasOnlyGrown(vb uint16, earlier, later *snapshotReading) bool {
+	if earlier == nil || later.client == nil || earlier.client != later.client {
+		return false
+	}
+	if r := t.resets[vb]; r != nil && (r.running > 0 || r.last > min(earlier.resets, later.resets) || r.failed && !earlier.live[vb]) {
+		return false
+	}
+	was, now := earlier.copies[vb], later.copies[vb]
+	return was.UUID == now.UUID && was.HighSeqno <= now.HighSeqno
 }

@@ -1,6 +1,7 @@
 package bucketworker
 
 import (
+	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -35,8 +36,15 @@ func (r *replicaReader) read(high, end uint64) uint64 {
 	return copies[7].CompleteSeqno
 }
 
+// request counts a stream request that has been answered.
+func (r *replicaReader) request(vb uint16) {
+	r.status.VBucketRequests = maps.Clone(r.status.VBucketRequests)
+	r.status.VBucketRequests[vb]++
+}
+
 func newReplicaReader() *replicaReader {
-	return &replicaReader{client: new(kv.Client), uuid: 1, status: dcp.Status{Links: []dcp.ReplicationStatus{{Streams: []uint16{7}}}}}
+	status := dcp.Status{Links: []dcp.ReplicationStatus{{Streams: []uint16{7}}}, VBucketRequests: map[uint16]uint64{7: 1}}
+	return &replicaReader{client: new(kv.Client), uuid: 1, status: status}
 }
 
 // The replica was complete at 10, and then inside a snapshot up to 15. Now it is at 17, inside the next one.
@@ -48,18 +56,21 @@ func TestWhatEarlierReadingsProveAboutAReplicaInsideASnapshot(t *testing.T) {
 		"nothing else has happened":       {func(*replicaReader) {}, 15},
 		"its producer has died":           {func(r *replicaReader) { r.status.Links = nil }, 15},
 		"it was read in between":          {func(r *replicaReader) { r.read(13, 15) }, 15},
-		"it has a new stream":             {func(r *replicaReader) { r.status.StreamRequests++ }, 10},
-		"it gets a new stream meanwhile":  {func(r *replicaReader) { r.meanwhile = func() { r.status.StreamRequests++ } }, 10},
-		"a new stream had sent no marker": {func(r *replicaReader) { r.status.StreamRequests++; r.read(13, 15); r.read(13, 15) }, 10},
+		"another copy was deleted":        {func(r *replicaReader) { r.reset(8)(nil) }, 15},
+		"another copy is being deleted":   {func(r *replicaReader) { r.reset(8) }, 15},
+		"another copy has a new stream":   {func(r *replicaReader) { r.request(8) }, 15},
+		"it has a new stream":             {func(r *replicaReader) { r.request(7) }, 10},
+		"it gets a new stream meanwhile":  {func(r *replicaReader) { r.meanwhile = func() { r.request(7) } }, 10},
+		"a new stream had sent no marker": {func(r *replicaReader) { r.request(7); r.read(13, 15); r.read(13, 15) }, 10},
 		"the engine was restarted":        {func(r *replicaReader) { r.client = new(kv.Client) }, 2},
 		"it has another history":          {func(r *replicaReader) { r.uuid++ }, 2},
 		"it had less in between":          {func(r *replicaReader) { r.read(9, 20) }, 2},
-		"it was rolled back":              {func(r *replicaReader) { r.reset()(nil) }, 2},
-		"it is rolled back meanwhile":     {func(r *replicaReader) { r.meanwhile = func() { r.reset()(nil) } }, 2},
-		"a rollback is still under way":   {func(r *replicaReader) { r.reset(); r.read(15, 0) }, 2},
-		"it was read during a rollback":   {func(r *replicaReader) { defer r.reset()(nil); r.read(15, 0) }, 2},
-		"a failed rollback may follow":    {func(r *replicaReader) { r.reset()(dcp.ErrDeadline); r.status.Links = nil; r.read(15, 0) }, 2},
-		"it streams after a failed one":   {func(r *replicaReader) { r.reset()(dcp.ErrDeadline); r.read(15, 0) }, 15},
+		"it was rolled back":              {func(r *replicaReader) { r.reset(7)(nil) }, 2},
+		"it is rolled back meanwhile":     {func(r *replicaReader) { r.meanwhile = func() { r.reset(7)(nil) } }, 2},
+		"a rollback is still under way":   {func(r *replicaReader) { r.reset(7); r.read(15, 0) }, 2},
+		"it was read during a rollback":   {func(r *replicaReader) { defer r.reset(7)(nil); r.read(15, 0) }, 2},
+		"a failed rollback may follow":    {func(r *replicaReader) { r.reset(7)(dcp.ErrDeadline); r.status.Links = nil; r.read(15, 0) }, 2},
+		"it streams after a failed one":   {func(r *replicaReader) { r.reset(7)(dcp.ErrDeadline); r.read(15, 0) }, 15},
 	} {
 		r := newReplicaReader()
 		assert.EqualValues(t, 10, r.read(10, 0))
@@ -71,19 +82,40 @@ func TestWhatEarlierReadingsProveAboutAReplicaInsideASnapshot(t *testing.T) {
 
 func TestASnapshotEndProvesNothingWhileAStreamRequestIsPending(t *testing.T) {
 	r := newReplicaReader()
-	r.status.Links[0].Backlog = 1
+	clear(r.status.VBucketRequests)
 	r.read(10, 0)
 	r.read(12, 15)
 	assert.EqualValues(t, 10, r.read(17, 20))
 }
 
+func TestTheReadingOfANewCopyCountsUntilItIsReset(t *testing.T) {
+	r := newReplicaReader()
+	r.finishBuilt(r.begin(r.client, dcp.Status{}), 7, kv.VBucketInfo{UUID: 1, HighSeqno: 11, CompleteSeqno: 10})
+	assert.EqualValues(t, 10, r.read(12, 15))
+	r.reset(7)(nil)
+	assert.EqualValues(t, 2, r.read(12, 15))
+}
+
 func TestCommandsThatMayEmptyACopy(t *testing.T) {
+	streams, listed := map[uint16]string{7: "n1"}, map[string]bool{}
 	for _, c := range []workercmd.Change{
-		workercmd.DeleteCopy{}, workercmd.Takeover{}, workercmd.LoadFiles{}, workercmd.OpenStreams{}, workercmd.ApplyStates{Delete: []uint16{7}},
+		workercmd.DeleteCopy{VB: 7}, workercmd.LoadFiles{VB: 7}, workercmd.OpenStreams{Streams: streams},
+		workercmd.ApplyStates{Delete: []uint16{7}},
 	} {
-		assert.False(t, keepsData(c), "%#v", c)
+		assert.Equal(t, []uint16{7}, resetBy(c), "%#v", c)
+		listed[workercmd.SpecOf(c).Name] = true
 	}
-	for _, c := range []workercmd.Change{workercmd.EndStreams{}, workercmd.ApplyStates{}, workercmd.OpenStreams{Resume: true}} {
-		assert.True(t, keepsData(c), "a failover needs the last reading after %#v", c)
+	for _, c := range []workercmd.Change{
+		workercmd.EndStreams{}, workercmd.ApplyStates{}, workercmd.OpenStreams{Streams: streams, Resume: true}, workercmd.Takeover{},
+		workercmd.SetState{}, workercmd.SetStream{}, workercmd.EnableTraffic{}, workercmd.Release{}, workercmd.ReleaseFiles{},
+		workercmd.DownloadFiles{},
+	} {
+		assert.Empty(t, resetBy(c), "a failover needs the last reading after %#v", c)
+		listed[workercmd.SpecOf(c).Name] = true
+	}
+	for _, spec := range workercmd.Specs {
+		if _, changes := spec.Command.(workercmd.Change); changes {
+			assert.True(t, listed[spec.Name], "decide whether %s may empty a copy", spec.Name)
+		}
 	}
 }

@@ -44,8 +44,8 @@ func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answ
 		return nil, context.Cause(fence)
 	}
 	defer a.idle.command()()
-	if !keepsData(command) {
-		ended := a.snapshots.reset()
+	if vbs := resetBy(command); len(vbs) > 0 {
+		ended := a.snapshots.reset(vbs...)
 		defer func() { ended(err) }()
 	}
 	if r, ok := command.(workercmd.DownloadFiles); ok {
