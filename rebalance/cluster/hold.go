@@ -131,7 +131,7 @@ func (e *OrphanedData) cause() string {
 }
 
 // HalfBuilt means that the only copies left were still receiving their first snapshot. Documents are missing, and it is impossible to tell which. To
-// accept the loss, set [FailoverRequest].AllowUnsafe and fail over the nodes that had the data.
+// accept the loss, set [FailoverRequest].AllowUnsafe and fail over the nodes that had the data. If those are up again, use Cluster.Promote.
 type HalfBuilt struct {
 	VB uint16
 	// Nodes is sorted.

@@ -263,6 +263,27 @@ var stories = map[string]func(t *testing.T){
 		c.says(withFakes+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
 		c.require("diff -r before cluster")
 	},
+	"only an incomplete copy is left": func(t *testing.T) {
+		c := newTroubled(t, 2, 2, 1)
+		c.require("shearpin buckets create cache --vbuckets 1 --replicas 1 --kind ephemeral")
+		c.require("shearpin set cache old value")
+		c.says("shearpin verify cache", "equal")
+		var chains [][]string
+		ask(t, c.manager.Socket(), "/buckets/cache/map", &chains)
+		active := slices.IndexFunc(c.nodes, func(n *kvnode.Node) bool { return n.Name() == chains[0][0] })
+		mutations := fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPMutation}}
+		drop, err := c.faults.Add(fault.Rule{Match: mutations, Do: fault.Drop{}})
+		require.NoError(t, err)
+		c.require("shearpin set cache new value")
+		require.NoError(t, drop.Wait(t.Context(), 1))
+		c.stop() // only its workers knew that the replica had been complete
+		require.NoError(t, c.nodes[active].Stop())
+		drop.Remove()
+		require.NoError(t, c.nodes[active].Restart())
+		c.start()
+		c.follow(c.says("shearpin explain cache 0", "only incomplete copies"), advice.Incomplete("cache", 0, chains[0][1]))
+		c.says("shearpin get cache old", "value")
+	},
 	"a conflict": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 0)
 		chain := c.chains()[0]

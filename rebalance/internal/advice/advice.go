@@ -102,6 +102,14 @@ func Conflict(bucket string, vb uint16, kept string, seqno uint64) Advice {
 	}
 }
 
+// Incomplete is for a vbucket whose only copies aren't known to have had a whole snapshot.
+func Incomplete(bucket string, vb uint16, node string) Advice {
+	return Advice{
+		"Unless you can start a node with the files of a complete copy, go on with the copy on " + node + ", which may lack any document",
+		command("promote", bucket, fmt.Sprint(vb), node),
+	}
+}
+
 // Diverged is for a node with copies that no chain needs, but that have data which the actives lack.
 func Diverged(node string) Advice {
 	return Advice{"Let the next rebalance delete the diverged copy", command("add-back", node, "--discard-diverged")}

@@ -242,6 +242,7 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 		unknown  *cluster.UnknownVBucket
 		conflict *cluster.Conflict
 		orphaned *cluster.OrphanedData
+		half     *cluster.HalfBuilt
 	)
 	switch {
 	case errors.As(why, &waiting):
@@ -256,8 +257,12 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 			ways[i] = advice.Conflict(conflict.Bucket, conflict.VB, kept.Node, kept.HighSeqno)
 		}
 		return remedies(ways...)
-	case errors.As(why, new(*cluster.HalfBuilt)):
-		return []cluster.Remedy{{Text: "Start a node that had a complete copy. Otherwise some of the vbucket's documents are lost"}}
+	case errors.As(why, &half):
+		fullest := half.Nodes[0]
+		if copies := f.fullestFirst(half.Nodes); len(copies) > 0 {
+			fullest = copies[0].Node
+		}
+		return remedies(advice.Incomplete(f.doc.Name, f.vb, fullest))
 	case errors.As(why, &orphaned):
 		return f.chooseAmong(orphaned.Nodes)
 	}
@@ -269,12 +274,17 @@ func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	if len(f.doc.Map[f.vb].Members()) > 0 {
 		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}
 	}
-	copies := slices.DeleteFunc(slices.Clone(f.copies), func(c cluster.ExplainedCopy) bool { return !slices.Contains(nodes, c.Node) })
-	slices.SortStableFunc(copies, func(a, b cluster.ExplainedCopy) int { return cmp.Compare(b.Seqno, a.Seqno) })
-	for _, kept := range copies {
+	for _, kept := range f.fullestFirst(nodes) {
 		ways = append(ways, cluster.Remedy(advice.Conflict(f.doc.Name, f.vb, kept.Node, kept.Seqno)))
 	}
 	return ways
+}
+
+// fullestFirst returns the copies on some nodes, by descending seqno.
+func (f *vbucketFacts) fullestFirst(nodes []string) []cluster.ExplainedCopy {
+	copies := slices.DeleteFunc(slices.Clone(f.copies), func(c cluster.ExplainedCopy) bool { return !slices.Contains(nodes, c.Node) })
+	slices.SortStableFunc(copies, func(a, b cluster.ExplainedCopy) int { return cmp.Compare(b.Seqno, a.Seqno) })
+	return copies
 }
 
 // recover returns how to bring back a vbucket without any data.

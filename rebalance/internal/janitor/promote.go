@@ -25,6 +25,15 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 	if !slices.Contains(candidates(held), node) {
 		return &cluster.NoConflictError{Bucket: bucket, VB: vb, Node: node, Held: held}
 	}
+	if errors.As(held, new(*cluster.HalfBuilt)) { // unlike after a conflict, no copy keeps the missing changes
+		doc, err := j.Buckets.Get(ctx, bucket)
+		if err != nil {
+			return err
+		}
+		if err := j.Lose(ctx, doc, cluster.PossibleLoss{Since: cluster.Unwatched, VBuckets: []uint16{vb}}); err != nil {
+			return err
+		}
+	}
 	if err := j.promote(ctx, bucket, node, vb); err != nil {
 		return err
 	}
@@ -106,6 +115,9 @@ func candidates(held error) (nodes []string) {
 	var orphaned *cluster.OrphanedData
 	if errors.As(held, &orphaned) {
 		return orphaned.Nodes
+	}
+	if half, ok := errors.AsType[*cluster.HalfBuilt](held); ok {
+		return half.Nodes
 	}
 	var conflict *cluster.Conflict
 	if errors.As(held, &conflict) {
