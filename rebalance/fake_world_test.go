@@ -34,6 +34,8 @@ type fakeWorld struct {
 	down map[string]bool
 	// flushed means that documents are deleted on request.
 	flushed bool
+	// sized means that nodes report the sizes of their copies, without which there are no sets.
+	sized bool
 	// failedOver are nodes that were failed over, and may be up again.
 	failedOver map[string]bool
 	// estimate and seqno, if they are set, say how far a backfill is and what a node's seqnos are.
@@ -410,6 +412,10 @@ func (k *fakeKV) VBuckets(ctx context.Context) (map[uint16]kv.VBucketInfo, error
 		infos[vb] = kv.VBucketInfo{
 			State: c.state, Topology: c.topology, HighSeqno: c.high, CompleteSeqno: c.high, PersistedSeqno: c.high, UUID: c.log[0].UUID,
 			NumItems: c.high,
+		}
+		if info := infos[vb]; k.world.sized {
+			info.DiskBytes = c.high * documentBytes
+			infos[vb] = info
 		}
 		if k.world.nodes[k.node].behind && c.state == mcbp.VBucketReplica {
 			info := infos[vb]

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Effect is an action that a [Machine] asks its process to carry out.
+// Effect is an action that a [Machine] or a [Set] asks its process to carry out.
 type Effect interface{ String() string }
 
 type (
@@ -22,8 +22,18 @@ type (
 		// Next is the node's next command if this one succeeds, or nil if that is not known yet.
 		Next workercmd.Command
 	}
-	// Commit puts the new chain into the map if the old one is still there. It is answered like an [Ask].
-	Commit struct{ ID int }
+	// Commit puts the new chains into the map if the old ones are still there. It is answered like
+	// an [Ask].
+	Commit struct {
+		ID    int
+		Plans []Plan
+	}
+	// OfMove is an effect of one move of a [Set], other than a request. Each move reports its own
+	// outcome, so the set's [Finished] is empty.
+	OfMove struct {
+		VB     uint16
+		Effect Effect
+	}
 	// Downloading reports that a target of the "files" step has received more bytes.
 	Downloading struct{}
 	// Copied reports the end of the "files" step for a node: the size of the files that it has loaded, or why it will use DCP.
@@ -52,6 +62,7 @@ func (e Commit) String() string     { return fmt.Sprintf("commit %d", e.ID) }
 func (BackfillDone) String() string { return "filled" }
 func (e SetTimer) String() string   { return fmt.Sprintf("timer %s %v", e.Timer, e.After) }
 
+func (e OfMove) String() string    { return fmt.Sprintf("vb %d: %s", e.VB, e.Effect) }
 func (Downloading) String() string { return "downloading" }
 
 func (e Copied) String() string {

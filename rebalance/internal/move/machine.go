@@ -23,7 +23,7 @@ func stepsOf(p Plan, v Verify) []cluster.Step {
 	}
 	steps := []cluster.Step{cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill, cluster.StepPersist}
 	// An old chain without a majority, as after a failover, acknowledges no durable write. So the new copies have persisted all of them by now.
-	if oldMajority := len(p.Old.Members()) > len(p.Old)/2; oldMajority || p.MovesActive() {
+	if p.hasOldMajority() || p.MovesActive() {
 		steps = append(steps, cluster.StepTopology, cluster.StepBarrier)
 	}
 	if v != VerifyNothing {
@@ -48,7 +48,7 @@ func (m *Machine) commands() (asks []Effect) {
 	case cluster.StepCommit:
 		m.lastID++
 		m.waits.open[m.lastID] = request{}
-		asks = append(asks, Commit{m.lastID})
+		asks = append(asks, Commit{m.lastID, []Plan{m.plan}})
 	}
 	for _, r := range m.requests(m.step()) {
 		asks = append(asks, m.ask(r.node, r.command))

@@ -182,7 +182,7 @@ func (c *conversation) asked(id int) Effect {
 			}
 		}
 	}
-	return Commit{id}
+	return Commit{ID: id}
 }
 
 // run answers well until the step begins, and shows the effects of that step alone.

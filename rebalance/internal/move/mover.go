@@ -38,6 +38,11 @@ type Mover struct {
 	// mostSmall is how many backfills may run if sizes shows that the vbuckets are nearly empty.
 	sizes     sizeSample
 	mostSmall int
+
+	// inSet means that the moves in flight, if any, are a set.
+	inSet bool
+	// began and now are the times of the first and the latest call of [Mover.Carried].
+	began, now time.Time
 }
 
 // NewMover takes one plan per vbucket.
@@ -64,6 +69,8 @@ type MoverEffect interface{ isMoverEffect() }
 type (
 	// Start starts a move. Its result is reported to [Mover.Done], [Mover.Aborted] or [Mover.Failed].
 	Start struct{ Plan Plan }
+	// StartSet starts moves as a [Set]. Each reports its result like a single move.
+	StartSet struct{ Plans []Plan }
 	// StopMove asks a move to stop if it still can.
 	StopMove struct{ VB uint16 }
 	// AbortMove asks a move to abort. If it refuses, that is reported to [Mover.AbortRefused].
@@ -88,6 +95,7 @@ type (
 )
 
 func (Start) isMoverEffect()       {}
+func (StartSet) isMoverEffect()    {}
 func (StopMove) isMoverEffect()    {}
 func (AbortMove) isMoverEffect()   {}
 func (AnswerAbort) isMoverEffect() {}
@@ -129,16 +137,32 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 		return effects
 	}
 	if !m.paused && len(m.inFlight)-len(m.backfills) < m.mostAfterBackfill {
-		for _, next := range m.choose() {
-			plan := m.plans[uint16(next.VB)]
-			m.inFlight[plan.VB] = plan
-			effects = append(effects, Start{plan})
-		}
+		effects = append(effects, m.start()...)
 	}
 	if m.schedule.Done() && len(m.inFlight) == 0 {
 		return m.end(effects, nil)
 	}
 	return m.checkLater(effects)
+}
+
+// start starts a set, or else single moves. Nothing starts beside a set.
+func (m *Mover) start() (effects []MoverEffect) {
+	if m.inSet && len(m.inFlight) > 0 {
+		return nil
+	}
+	set := m.chooseSet()
+	if m.inSet = set != nil; m.inSet {
+		for _, plan := range set {
+			m.inFlight[plan.VB] = plan
+		}
+		return []MoverEffect{StartSet{set}}
+	}
+	for _, next := range m.choose() {
+		plan := m.plans[uint16(next.VB)]
+		m.inFlight[plan.VB] = plan
+		effects = append(effects, Start{plan})
+	}
+	return effects
 }
 
 // end answers all callers that are still waiting.
@@ -225,7 +249,7 @@ func (m *Mover) checkLater(effects []MoverEffect) []MoverEffect {
 
 // BackfillDone records that a move's new copies have their data.
 func (m *Mover) BackfillDone(vb uint16) []MoverEffect {
-	if _, ok := m.inFlight[vb]; !ok || m.over {
+	if _, ok := m.inFlight[vb]; !ok || m.over || m.inSet {
 		return nil
 	}
 	m.schedule.BackfillDone(int(vb))
@@ -239,7 +263,7 @@ func (m *Mover) Done(vb uint16) []MoverEffect {
 		return nil
 	}
 	m.done++
-	m.schedule.MoveDone(int(vb))
+	m.unschedule(vb)
 	return m.next(append(m.answerAborting(vb, TooLate, nil), m.progress())...)
 }
 
@@ -249,8 +273,17 @@ func (m *Mover) Aborted(vb uint16) []MoverEffect {
 		return nil
 	}
 	m.aborted = append(m.aborted, vb)
-	m.schedule.MoveDone(int(vb))
+	m.unschedule(vb)
 	return m.next(append(m.answerAborting(vb, MoveAborted, nil), m.progress())...)
+}
+
+// unschedule tells the schedule that a move is done or aborted.
+func (m *Mover) unschedule(vb uint16) {
+	if m.inSet {
+		m.schedule.Cancel(int(vb))
+	} else {
+		m.schedule.MoveDone(int(vb))
+	}
 }
 
 // Failed handles the failure of a move. If the moves are already being stopped, the first reason stays the cause.
@@ -315,6 +348,7 @@ func (m *Mover) Abort(caller int, vb uint16) []MoverEffect {
 		m.aborting[vb] = append(m.aborting[vb], caller)
 		return []MoverEffect{AbortMove{vb}}
 	case planned && m.schedule.Cancel(int(vb)):
+		delete(m.plans, vb)
 		m.aborted = append(m.aborted, vb)
 		return m.next(AnswerAbort{Caller: caller, Answer: MoveAborted}, m.progress())
 	}
@@ -363,7 +397,15 @@ func (m *Mover) Throttle(limits schedule.Limits, bytesPerSecond int64, now time.
 }
 
 // Carried records the replication traffic of the moves so far, in bytes. Call it before any other method.
-func (m *Mover) Carried(bytes uint64, now time.Time) { m.bytes.measured(bytes, now) }
+func (m *Mover) Carried(bytes uint64, now time.Time) {
+	if m.now = now; m.began.IsZero() {
+		m.began = now
+	}
+	m.bytes.measured(bytes, now)
+	if m.inSet { // its traffic says nothing about the size of the vbuckets that are left
+		m.bytes.afterSet, m.bytes.done, m.sizes = m.bytes.carried, 0, sizeSample{carried: m.bytes.carried}
+	}
+}
 
 // Check checks again whether moves may start.
 func (m *Mover) Check() []MoverEffect {

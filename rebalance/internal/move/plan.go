@@ -23,6 +23,10 @@ type Plan struct {
 	// Files are the new copies that start from the old active's file. If the bucket asks for files, NoFiles says why each of the others doesn't.
 	Files   []string
 	NoFiles map[string]string
+
+	// bytes and small are from [Plan.SetSize].
+	bytes uint64
+	small bool
 }
 
 // NewPlan returns false if there would be no active, or if there are copies but none is active: nothing may become active
@@ -50,6 +54,8 @@ func (p Plan) MovesActive() bool { return p.From != p.To }
 
 // Creates reports whether there is no data to move.
 func (p Plan) Creates() bool { return p.From == "" }
+
+func (p Plan) hasOldMajority() bool { return len(p.Old.Members()) > len(p.Old)/2 }
 
 // NewCopies are the nodes that have no copy yet.
 func (p Plan) NewCopies() []string { return exclude(p.Build, p.Old...) }

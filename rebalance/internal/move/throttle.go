@@ -14,8 +14,9 @@ type byteLimit struct {
 	reserved float64
 	at       time.Time
 
-	carried       uint64
-	done, running int // number of backfills that have ended, and that are running
+	// carried is all traffic so far. The estimate leaves out the traffic up to the last set.
+	carried, afterSet uint64
+	done, running     int // number of backfills that have ended, and that are running
 }
 
 // set changes the rate. A negative balance carries over.
@@ -43,7 +44,7 @@ func (l *byteLimit) size() (bytes float64, known bool) {
 	if l.done == 0 {
 		return 0, false
 	}
-	return float64(l.carried) / float64(l.done), true
+	return float64(l.carried-l.afterSet) / float64(l.done), true
 }
 
 // allows reports whether a backfill may start.

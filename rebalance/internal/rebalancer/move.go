@@ -22,15 +22,25 @@ import (
 // that they have received.
 type moveProcess struct {
 	actors.Base
+	*runningMove
+}
+
+// moveEnv is common to all moves of a bucket.
+type moveEnv struct {
 	*Parts
 	bucket string
-	plan   move.Plan
-	epoch  uint64
+	token  workercmd.Token
 	// parent is the rebalancer.
-	parent  *actors.PID
+	parent *actors.PID
+}
+
+// runningMove keeps the timers of one move and reports its progress, in its own process or a set's.
+type runningMove struct {
+	moveEnv
+	plan    move.Plan
 	machine *move.Machine
 	log     *slog.Logger
-	timers  map[timerSlot]actors.Timer
+	timers  timers
 	// step is the current step, since is when it began.
 	step  cluster.Step
 	since time.Time
@@ -42,6 +52,14 @@ type moveProcess struct {
 type timerSlot struct {
 	kind move.TimerKind
 	node string
+}
+
+type timers map[timerSlot]actors.Timer
+
+func (t timers) set(c *actors.Context, e move.SetTimer, due any) {
+	slot := timerSlot{e.Timer.Kind, e.Timer.Node}
+	t[slot].Stop()
+	t[slot] = c.SendAfter(e.After, due)
 }
 
 // timerDue is the message that a timer sends when it fires.
@@ -58,6 +76,11 @@ const waitReportInterval = time.Second
 
 // The messages between a rebalancer and its moves.
 type (
+	// toMove addresses an event for [runningMove.handleEvent], because a process may have many moves.
+	toMove struct {
+		vb    uint16
+		event any
+	}
 	// copiesWanted asks for a poll of the nodes' copies, because a move sees no progress. All moves of the bucket get the answers, as copiesRead.
 	copiesWanted struct{ nodes []string }
 	copiesRead   struct {
@@ -83,111 +106,126 @@ type (
 	}
 )
 
-func newMove(parts *Parts, bucket string, plan move.Plan, token workercmd.Token, parent *actors.PID) *moveProcess {
-	return &moveProcess{
-		Parts: parts, bucket: bucket, plan: plan, epoch: token.Epoch, parent: parent,
-		machine: move.New(plan, token, move.Limits(parts.Limits.Move), verificationOf(parts.Settings.Load().Verify)),
-		log:     parts.Log.With("part", "move", "bucket", bucket, "vb", plan.VB, "epoch", token.Epoch),
-		timers:  map[timerSlot]actors.Timer{},
-	}
+func newMove(env moveEnv, plan move.Plan) *moveProcess {
+	machine := move.New(plan, env.token, move.Limits(env.Limits.Move), verificationOf(env.Settings.Load().Verify))
+	return &moveProcess{runningMove: newRunningMove(env, plan, machine)}
 }
 
 func (m *moveProcess) Init(c *actors.Context) error {
-	m.Compactor.Hold(c.Ctx(), m.bucket, m.plan.VB)
+	m.begin(c)
 	c.Continue(moveBegin{})
 	return nil
 }
 
 func (m *moveProcess) HandleInfo(c *actors.Context, msg any) error {
+	var effects []move.Effect
 	switch msg := msg.(type) {
 	case moveBegin:
-		m.log.Debug("move_started", "producer", m.plan.From, "consumer", m.plan.Destination(), "old", m.plan.Old, "new", m.plan.New)
-		c.SendAfter(waitReportInterval, waitReportDue{})
-		return m.perform(c, m.machine.Begin())
+		effects = m.machine.Begin()
+	case actors.Response:
+		effects = m.machine.Answered(responseOf(msg))
+	case moveCommitted:
+		effects = m.machine.Answered(msg.id, nil, msg.err)
+	case toMove:
+		effects = m.handleEvent(c, msg.event)
+	default:
+		return m.Base.HandleInfo(c, msg)
+	}
+	for _, effect := range effects {
+		if finished := m.apply(c, effect); finished {
+			return actors.Normal
+		}
+	}
+	return nil
+}
+
+func newRunningMove(env moveEnv, plan move.Plan, machine *move.Machine) *runningMove {
+	return &runningMove{
+		moveEnv: env, plan: plan, machine: machine, timers: timers{},
+		log: env.Log.With("part", "move", "bucket", env.bucket, "vb", plan.VB, "epoch", env.token.Epoch),
+	}
+}
+
+func (m *runningMove) begin(c *actors.Context) {
+	m.Compactor.Hold(c.Ctx(), m.bucket, m.plan.VB)
+	m.log.Debug("move_started", "producer", m.plan.From, "consumer", m.plan.Destination(), "old", m.plan.Old, "new", m.plan.New)
+	c.SendAfter(waitReportInterval, toMove{m.plan.VB, waitReportDue{}})
+}
+
+// handleEvent handles anything but an answer, and returns the machine's effects.
+func (m *runningMove) handleEvent(c *actors.Context, event any) []move.Effect {
+	switch msg := event.(type) {
 	case waitReportDue:
-		c.SendAfter(waitReportInterval, waitReportDue{})
+		c.SendAfter(waitReportInterval, toMove{m.plan.VB, msg})
 		c.Send(m.parent, moveWaits{m.plan.VB, m.machine.WaitsFor(), m.machine.Missing()})
 		if nodes := m.machine.WantsCopies(); len(nodes) > 0 && c.Clock().Now().Sub(m.advanced) >= stall.Interval {
 			c.Send(m.parent, copiesWanted{nodes})
 		}
 	case copiesRead:
-		return m.perform(c, m.machine.CopiesRead(msg.node, msg.copies))
-	case actors.Response:
-		id, _ := msg.Tag.(int)
-		value, err := responseOf(msg)
-		return m.perform(c, m.machine.Answered(id, value, err))
-	case moveCommitted:
-		return m.perform(c, m.machine.Answered(msg.id, nil, msg.err))
+		return m.machine.CopiesRead(msg.node, msg.copies)
 	case timerDue:
-		return m.perform(c, m.machine.Fired(msg.timer, c.Clock().Now().Sub(msg.at)))
+		return m.machine.Fired(msg.timer, c.Clock().Now().Sub(msg.at))
 	case moveStreamEnded:
 		e := msg.event
-		cause := &dcp.StreamEndedError{VB: e.VB, Reason: e.Reason}
-		return m.perform(c, m.machine.StreamEnded(e.Producer, e.Consumer, cause))
+		return m.machine.StreamEnded(e.Producer, e.Consumer, &dcp.StreamEndedError{VB: e.VB, Reason: e.Reason})
 	case moveAbort:
 		effects, possible := m.machine.Abort()
 		if !possible {
 			c.Send(m.parent, moveAbortRefused{m.plan.VB})
 		}
-		return m.perform(c, effects)
+		return effects
 	case moveStop:
-		return m.perform(c, m.machine.Stop())
-	default:
-		return m.Base.HandleInfo(c, msg)
+		return m.machine.Stop()
 	}
 	return nil
 }
 
-// responseOf unwraps a worker's answer.
-func responseOf(r actors.Response) (any, error) {
+// responseOf unwraps a worker's answer to a [move.Ask].
+func responseOf(r actors.Response) (id int, value any, err error) {
+	id, _ = r.Tag.(int)
 	if r.Err != nil {
-		return nil, r.Err
+		return id, nil, r.Err
 	}
 	answer, ok := r.Value.(workercmd.Answer)
 	if !ok {
-		return nil, engineconn.ErrWrongAnswer
+		return id, nil, engineconn.ErrWrongAnswer
 	}
-	return answer.Value, nodes.PublicError(answer.Err)
+	return id, answer.Value, nodes.PublicError(answer.Err)
 }
 
-func (m *moveProcess) perform(c *actors.Context, effects []move.Effect) error {
-	for _, effect := range effects {
-		switch e := effect.(type) {
-		case move.Began:
-			m.stepped(c, e.Step)
-		case move.Ask:
-			command := e.Command
-			if e.Next != nil {
-				command = workercmd.Ahead{Command: e.Command, Next: e.Next}
-			}
-			c.Request(m.Router.Worker(m.bucket, e.Node), requestBackstop, command, e.ID)
-		case move.Commit:
-			m.commit(c, e.ID)
-		case move.Downloading:
-			c.Send(m.parent, moveDownloads{m.plan.VB})
-		case move.Copied:
-			if e.Failure != "" {
-				m.log.Warn("files_not_copied", "node", e.Node, "err", e.Failure, "instead", "DCP")
-			}
-			c.Send(m.parent, moveCopied{m.plan.VB, e})
-		case move.BackfillDone:
-			c.Send(m.parent, backfillDone{m.plan.VB})
-		case move.SetTimer:
-			if e.Timer.Kind == move.Watchdog {
-				m.advanced = c.Clock().Now()
-			}
-			slot := timerSlot{e.Timer.Kind, e.Timer.Node}
-			m.timers[slot].Stop()
-			m.timers[slot] = c.SendAfter(e.After, timerDue{e.Timer, c.Clock().Now().Add(e.After)})
-		case move.Finished:
-			return m.finish(c, e)
+// apply carries out an effect, and reports whether it was the move's last.
+func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished bool) {
+	switch e := effect.(type) {
+	case move.Began:
+		m.stepped(c, e.Step)
+	case move.Ask:
+		m.ask(c, e)
+	case move.Commit:
+		m.commit(c, e)
+	case move.Downloading:
+		c.Send(m.parent, moveDownloads{m.plan.VB})
+	case move.Copied:
+		if e.Failure != "" {
+			m.log.Warn("files_not_copied", "node", e.Node, "err", e.Failure, "instead", "DCP")
 		}
+		c.Send(m.parent, moveCopied{m.plan.VB, e})
+	case move.BackfillDone:
+		c.Send(m.parent, backfillDone{m.plan.VB})
+	case move.SetTimer:
+		now := c.Clock().Now()
+		if e.Timer.Kind == move.Watchdog {
+			m.advanced = now
+		}
+		m.timers.set(c, e, toMove{m.plan.VB, timerDue{e.Timer, now.Add(e.After)}})
+	case move.Finished:
+		m.finish(c, e)
+		return true
 	}
-	return nil
+	return false
 }
 
 // stepped announces a step, or the end of the move if step is empty.
-func (m *moveProcess) stepped(c *actors.Context, step cluster.Step) {
+func (m *runningMove) stepped(c *actors.Context, step cluster.Step) {
 	now := c.Clock().Now()
 	event := cluster.MoveStepped{
 		Bucket: m.bucket, VB: m.plan.VB, From: m.plan.From, To: m.plan.To, Build: m.plan.Build,
@@ -204,27 +242,37 @@ func (m *moveProcess) stepped(c *actors.Context, step cluster.Step) {
 	m.Events.Publish(event)
 }
 
-// commit writes the new chain into the map and has it published.
-func (m *moveProcess) commit(c *actors.Context, id int) {
-	change := store.ChainChange{VB: int(m.plan.VB), Old: m.plan.Old, New: m.plan.New}
-	buckets, janitor, log, bucket, epoch := m.Buckets, m.Janitor, m.log, m.bucket, m.epoch
-	publish := buckets.Changed
-	if !m.plan.MovesActive() && len(m.plan.Drop) == 0 {
-		publish = buckets.Publisher.ReplicaAdded
+func (env moveEnv) ask(c *actors.Context, e move.Ask) {
+	command := e.Command
+	if e.Next != nil {
+		command = workercmd.Ahead{Command: e.Command, Next: e.Next}
+	}
+	c.Request(env.Router.Worker(env.bucket, e.Node), requestBackstop, command, e.ID)
+}
+
+// commit writes the new chains into the map and has it published.
+func (env moveEnv) commit(c *actors.Context, e move.Commit) {
+	var changes []store.ChainChange
+	publish := env.Buckets.Publisher.ReplicaAdded
+	for _, plan := range e.Plans {
+		changes = append(changes, store.ChainChange{VB: int(plan.VB), Old: plan.Old, New: plan.New})
+		if plan.MovesActive() || len(plan.Drop) > 0 {
+			publish = env.Buckets.Changed
+		}
 	}
 	c.Go(func(ctx context.Context) any {
-		err := buckets.UpdateChains(ctx, bucket, epoch, change)
+		err := env.Buckets.UpdateChains(ctx, env.bucket, env.token.Epoch, changes...)
 		if err == nil {
-			publish(bucket)
-			if err := janitor.Moved(ctx, bucket, uint16(change.VB), change.New); err != nil { // not fatal: the map is authoritative
-				log.Info("gaps_not_stored", "err", err)
+			publish(env.bucket)
+			if err := env.Janitor.Moved(ctx, env.bucket, changes...); err != nil { // not fatal: the map is authoritative
+				env.Log.Info("gaps_not_stored", "part", "move", "bucket", env.bucket, "vb", changes[0].VB, "epoch", env.token.Epoch, "err", err)
 			}
 		}
-		return moveCommitted{id, err}
+		return moveCommitted{e.ID, err}
 	})
 }
 
-func (m *moveProcess) finish(c *actors.Context, e move.Finished) error {
+func (m *runningMove) finish(c *actors.Context, e move.Finished) {
 	ended := moveEnded{vb: m.plan.VB}
 	if e.Failure != nil {
 		ended.err = moveError(m.plan, *e.Failure)
@@ -241,7 +289,6 @@ func (m *moveProcess) finish(c *actors.Context, e move.Finished) error {
 		m.log.Debug("move_done", "leftovers", len(e.Leftovers))
 	}
 	c.Send(m.parent, ended)
-	return actors.Normal
 }
 
 // Progress messages from moves.

@@ -1,6 +1,7 @@
 package rebalancer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,8 +37,10 @@ type Mover struct {
 
 	machine *move.Mover
 	planned int
-	moves   map[uint16]*actors.PID
-	vbs     map[*actors.PID]uint16
+	// moves has the process of each move, and vbs the reverse. set is the running set, if any.
+	moves map[uint16]*actors.PID
+	vbs   map[*actors.PID][]uint16
+	set   *actors.PID
 	// counting are the vbuckets whose traffic is counted, by node; carriedBefore is the traffic counter at the start.
 	counting      map[string][]uint16
 	counted       time.Time
@@ -68,7 +71,7 @@ func NewMover(tracker *Tracker, bucket string, servers []string, token workercmd
 		Parts: tracker.Parts, tracker: tracker, bucket: bucket, servers: servers, token: token,
 		log:     tracker.Log.With("part", "mover", "bucket", bucket, "epoch", token.Epoch),
 		machine: move.NewMover(plans, tracker.Limits.Schedule), planned: len(plans),
-		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
+		moves: map[uint16]*actors.PID{}, vbs: map[*actors.PID][]uint16{}, callers: map[int]abortCaller{}, queried: map[string]time.Time{},
 	}
 }
 
@@ -79,6 +82,7 @@ func (m *Mover) Begin(c *actors.Context, paused bool) {
 	m.Router.CountNothing() // a rebalance that was killed has not turned its counting off
 	m.carriedBefore = m.tracker.carried()
 	m.log.Info("mover_started", "moves", m.planned)
+	m.measure(c)
 	m.applyThrottle(c)
 	m.perform(c, m.machine.Begin(paused))
 }
@@ -106,8 +110,8 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 		m.readCopies(c, msg.nodes)
 	case copiesRead:
 		if msg.bucket == m.bucket && msg.copies != nil {
-			for _, pid := range m.moves {
-				c.Send(pid, msg)
+			for vb, pid := range m.moves {
+				c.Send(pid, toMove{vb, msg})
 			}
 		}
 	case moveEnded:
@@ -187,26 +191,24 @@ func (m *Mover) replicationChanged(c *actors.Context, event dcp.Event) {
 			m.fail(c, v.cause)
 		}
 	case dcp.StreamEnded:
-		if pid := m.moves[e.VB]; pid != nil && e.Bucket == m.bucket {
-			c.Send(pid, moveStreamEnded{e})
+		// A set also needs to know about the streams of other vbuckets.
+		if pid := cmp.Or(m.set, m.moves[e.VB]); pid != nil && e.Bucket == m.bucket {
+			c.Send(pid, toMove{e.VB, moveStreamEnded{e}})
 		}
 	}
 }
 
-// moveDied handles the exit of a move. A move that ended properly has reported its end before.
-func (m *Mover) moveDied(c *actors.Context, exit actors.Exit) []move.MoverEffect {
-	vb, ok := m.vbs[exit.PID]
-	if !ok {
-		return nil
+// moveDied handles the exit of a move or a set. A move that ended properly has reported its end before.
+func (m *Mover) moveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
+	for _, vb := range m.vbs[exit.PID] {
+		delete(m.moves, vb)
+		if plan, inFlight := m.machine.InFlight(vb); inFlight && !actors.IsNormal(exit.Reason) {
+			err := &cluster.MoveError{VB: vb, From: plan.From, To: plan.Destination(), Err: exit.Reason}
+			effects = append(effects, m.ended(c, moveEnded{vb: vb, err: err})...)
+		}
 	}
 	delete(m.vbs, exit.PID)
-	delete(m.moves, vb)
-	plan, inFlight := m.machine.InFlight(vb)
-	if !inFlight || actors.IsNormal(exit.Reason) {
-		return nil
-	}
-	err := &cluster.MoveError{VB: vb, From: plan.From, To: plan.Destination(), Err: exit.Reason}
-	return m.ended(c, moveEnded{vb: vb, err: err})
+	return effects
 }
 
 // ended handles the end of a move. MoveEnded is published before any consequence, such as the final report. The exception is a
@@ -238,11 +240,15 @@ func (m *Mover) perform(c *actors.Context, effects []move.MoverEffect) {
 		effects = effects[1:]
 		switch e := effect.(type) {
 		case move.Start:
-			effects = append(effects, m.start(c, e.Plan)...)
+			effects = append(effects, m.start(c, newMove(m.env(c), e.Plan), e.Plan)...)
+			m.set = nil
+		case move.StartSet:
+			effects = append(effects, m.start(c, newSet(m.env(c), e.Plans), e.Plans...)...)
+			m.set = m.moves[e.Plans[0].VB]
 		case move.StopMove:
-			c.Send(m.moves[e.VB], moveStop{})
+			c.Send(m.moves[e.VB], toMove{e.VB, moveStop{}})
 		case move.AbortMove:
-			c.Send(m.moves[e.VB], moveAbort{})
+			c.Send(m.moves[e.VB], toMove{e.VB, moveAbort{}})
 		case move.AnswerAbort:
 			m.answerAbort(e)
 		case move.CheckLater:
@@ -278,15 +284,22 @@ func (m *Mover) announce(c *actors.Context, vb uint16, err error) {
 	m.Events.Publish(cluster.MoveEnded{Bucket: m.bucket, VB: vb, Err: err, At: c.Clock().Now()})
 }
 
-// start starts a move. If that fails, it returns the effects of the failure.
-func (m *Mover) start(c *actors.Context, plan move.Plan) []move.MoverEffect {
-	m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
-	m.tracker.machine.Began(plan.VB, c.Clock().Now()) // published together with the first step, which follows at once
-	pid, err := c.StartLink(newMove(m.Parts, m.bucket, plan, m.token, c.Self()), actors.WithKind("move"))
+func (m *Mover) env(c *actors.Context) moveEnv { return moveEnv{m.Parts, m.bucket, m.token, c.Self()} }
+
+// start starts the process of a move or a set. If that fails, it returns the effects of the failure.
+func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.Plan) []move.MoverEffect {
+	for _, plan := range plans {
+		m.Events.Publish(cluster.MoveStarted{Bucket: m.bucket, VB: plan.VB, Old: plan.Old, New: plan.New, At: c.Clock().Now()})
+		m.tracker.machine.Began(plan.VB, c.Clock().Now()) // published together with the first step, which follows at once
+	}
+	pid, err := c.StartLink(process, actors.WithKind("move"))
 	if err != nil {
+		plan := plans[0]
 		return m.machine.Failed(plan.VB, &cluster.MoveError{VB: plan.VB, From: plan.From, To: plan.Destination(), Err: err})
 	}
-	m.moves[plan.VB], m.vbs[pid] = pid, plan.VB
+	for _, plan := range plans {
+		m.moves[plan.VB], m.vbs[pid] = pid, append(m.vbs[pid], plan.VB)
+	}
 	return nil
 }
 
@@ -302,7 +315,7 @@ func (m *Mover) End(c *actors.Context) {
 	for node := range m.counting {
 		m.Router.Count(m.bucket, node, nil)
 	}
-	for _, pid := range m.moves {
+	for pid := range m.vbs {
 		c.Exit(pid, actors.Shutdown)
 	}
 }

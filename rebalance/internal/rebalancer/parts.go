@@ -52,7 +52,7 @@ type Janitor interface {
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
 	Claim(ctx context.Context, bucket string, epoch uint64) error
 	Recreating(ctx context.Context, doc store.BucketDoc) error
-	Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error
+	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error
 	ReleaseSnapshots(ctx context.Context, doc store.BucketDoc)
 }
 

@@ -10,7 +10,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/insync"
 	"github.com/shearpin/shearpin/rebalance/store"
-	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Each bucket has an [insync.Tracker]. This file keeps it in step with the store, and lets other packages use it.
@@ -138,15 +137,17 @@ func (r *Repairer) Distrust(ctx context.Context, doc store.BucketDoc) error {
 	return r.track(ctx, doc, func(t *insync.Tracker) { t.Distrust(r.now(), doc) })
 }
 
-// Moved records that a move has put a chain into the map.
-func (r *Repairer) Moved(ctx context.Context, bucket string, vb uint16, chain vbmap.Chain) error {
+// Moved records in one write that moves have put their chains into the map.
+func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error {
 	record := r.record(bucket)
 	record.mu.Lock()
 	defer record.mu.Unlock()
 	if record.tracker == nil { // at worst, a failover is refused until the next janitor run
 		return nil
 	}
-	record.tracker.Moved(vb, chain)
+	for _, change := range changes {
+		record.tracker.Moved(uint16(change.VB), change.New)
+	}
 	return r.store(ctx, bucket, record)
 }
 

@@ -64,6 +64,14 @@ func scenes() (all []scene) {
 		add("takeover", scene{spare: "e", first: operation{"move", "e" + chain[1:]}})
 		add("new replica", scene{spare: "e", first: operation{"move", stay + "e"}})
 		add("rebuild", scene{spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"}})
+		// Sets are for chains without a majority, so the write has to come first.
+		alone := []string{"all confirm a write"}
+		for _, node := range listOf(chain[(replicas+1)/2:]) {
+			alone = append(alone, node+" is cut off", "begin failover "+node)
+		}
+		rebuilt := (chain[:(replicas+1)/2] + "e--")[:replicas+1]
+		add("set", scene{spare: "e", before: alone, first: operation{"set", rebuilt}})
+		add("aborted set", scene{spare: "e", before: alone, first: operation{"aborted set", rebuilt}})
 		add("aborted move", scene{spare: "e", first: operation{"aborted move", "e" + chain[1:]}})
 		add("fewer replicas", scene{first: operation{"move", stay}})
 

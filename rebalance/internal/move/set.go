@@ -1,0 +1,373 @@
+package move
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+)
+
+// Set rebuilds the replicas of many small vbuckets together, because their cost is in the number of
+// messages. Each vbucket has an ordinary [Machine], with its own steps, watchdog and outcome. The
+// set only combines their requests:
+//
+//	the moves ask for            the set sends
+//	SetState                     one ApplyStates for each node
+//	SetStream                    one OpenStreams for each node
+//	ReadBackfill                 nothing: so few documents count as caught up from the start
+//	ReadSeqno, AwaitPersisted    one Query for each node, until all are answered
+//	Commit                       one Commit for all that are ready
+//
+// So the safety argument of a single move holds, given two rules. A read is only answered from a
+// Query that was sent after it. And all readings and states of a node concern one load, which
+// admits clients.
+//
+// ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket
+// while a set runs.
+type Set struct {
+	moves map[uint16]*Machine
+	nodes map[string]*setNode
+	// running counts the moves that haven't finished. hasFailure means that one has failed, which
+	// is about to end the others.
+	running    int
+	hasFailure bool
+
+	epoch  uint64
+	limits Limits
+	lastID int
+	sent   map[int]batch
+	// commits haven't been sent yet. commitDue means that they no longer wait for other moves.
+	commits   []call
+	commitDue bool
+	// effects are those of the current event.
+	effects []Effect
+}
+
+// call is a request of one move, under the move's own ID. A commit has no command.
+type call struct {
+	move    *Machine
+	id      int
+	command workercmd.Command
+}
+
+// isObsolete reports whether the move no longer waits for the answer, as after an abort.
+func (c call) isObsolete() bool {
+	_, open := c.move.waits.open[c.id]
+	_, probe := c.move.waits.probes[c.id]
+	return c.move.over || !open && !probe
+}
+
+// batch is a request of the set, and the calls that it serves.
+type batch struct {
+	request
+	calls []call
+}
+
+// setNode is the state of a node that takes part in a set.
+type setNode struct {
+	// changes and reads haven't been sent yet. Changes wait for the node's first reading.
+	changes, reads []call
+	hasReading     bool
+	load           string
+	// retain has the streams into the node, including those that the set will open.
+	retain map[uint16]string
+	// restoring means that the node may be reopening a lost stream. ApplyStates would cancel that.
+	restoring bool
+	// polling means that a Query is under way, or the interval after one.
+	polling  bool
+	interval time.Duration
+	// streamless is how long each new copy has been seen without its stream.
+	streamless map[uint16]time.Duration
+}
+
+const (
+	// The intervals between a node's readings double from firstReading to lastReading. They are
+	// longer than those of a single move, because a reading covers all copies of the bucket.
+	firstReading = 40 * time.Millisecond
+	lastReading  = 320 * time.Millisecond
+	// commitDelay is how long vbuckets that are ready wait for the others.
+	commitDelay = 500 * time.Millisecond
+)
+
+var errNoStream = errors.New("the consumer no longer reports the stream")
+
+// NewSet creates the machine for the plans of a [StartSet]. All limits must be set.
+func NewSet(plans []Plan, t workercmd.Token, l Limits, v Verify) *Set {
+	s := &Set{
+		moves: map[uint16]*Machine{}, nodes: map[string]*setNode{}, running: len(plans),
+		epoch: t.Epoch, limits: l, sent: map[int]batch{},
+	}
+	for _, p := range plans {
+		s.moves[p.VB] = New(p, t, l, v)
+		for _, name := range p.New.Members() {
+			if s.nodes[name] == nil {
+				s.nodes[name] = &setNode{retain: map[uint16]string{}, streamless: map[uint16]time.Duration{}}
+			}
+		}
+		for _, name := range p.Build {
+			s.nodes[name].retain[p.VB] = p.From
+		}
+	}
+	return s
+}
+
+// Begin starts all moves.
+func (s *Set) Begin() []Effect {
+	for _, vb := range slices.Sorted(maps.Keys(s.moves)) {
+		s.collect(s.moves[vb], s.moves[vb].Begin())
+	}
+	return s.flush()
+}
+
+// Move returns the machine of a vbucket, for the events that concern it alone: its timers, the end
+// of its stream, a stop or an abort. Their effects must go through [Set.Combine].
+func (s *Set) Move(vb uint16) *Machine { return s.moves[vb] }
+
+// Combine turns the effects of one move into those of the set.
+func (s *Set) Combine(vb uint16, effects []Effect) []Effect {
+	if len(effects) == 0 {
+		return nil
+	}
+	s.collect(s.moves[vb], effects)
+	return s.flush()
+}
+
+// StreamEnded records that a node has lost a stream of any of the bucket's vbuckets.
+func (s *Set) StreamEnded(consumer string) {
+	if n := s.nodes[consumer]; n != nil {
+		n.restoring = true
+	}
+}
+
+// Fired handles a timer of the set itself.
+func (s *Set) Fired(t Timer) []Effect {
+	if t.Step == cluster.StepCommit {
+		s.commitDue = len(s.commits) > 0
+	} else {
+		s.nodes[t.Node].polling = false
+	}
+	return s.flush()
+}
+
+// collect queues the requests of a move, and passes its other effects on.
+func (s *Set) collect(m *Machine, effects []Effect) {
+	for _, effect := range effects {
+		switch e := effect.(type) {
+		case Ask:
+			s.enqueue(e.Node, call{m, e.ID, e.Command})
+			continue
+		case Commit:
+			if s.commits = append(s.commits, call{move: m, id: e.ID}); len(s.commits) == 1 {
+				s.effects = append(s.effects, SetTimer{Timer{Step: cluster.StepCommit, Kind: Poll}, min(commitDelay, s.limits.State/4)})
+			}
+			continue
+		case Finished:
+			s.running--
+			s.hasFailure = s.hasFailure || e.Failure != nil && e.Failure.Why != Aborted && e.Failure.Why != Stopped
+		}
+		s.effects = append(s.effects, OfMove{m.plan.VB, effect})
+	}
+}
+
+func (s *Set) enqueue(name string, c call) {
+	switch n := s.nodes[name]; c.command.(type) {
+	case workercmd.ReadBackfill:
+		s.answer(c, workercmd.Backfill{Status: "backfilling"}, nil)
+	case workercmd.ReadSeqno, workercmd.AwaitPersisted:
+		n.reads = append(n.reads, c)
+	case workercmd.Change:
+		n.changes = append(n.changes, c)
+	default:
+		s.send(name, c.command, c)
+	}
+}
+
+func (s *Set) answer(c call, value any, err error) {
+	s.collect(c.move, c.move.Answered(c.id, value, err))
+}
+
+// flush sends all requests that needn't wait, and returns the effects of the event.
+func (s *Set) flush() (effects []Effect) {
+	for _, name := range slices.Sorted(maps.Keys(s.nodes)) {
+		n := s.nodes[name]
+		n.changes, n.reads = slices.DeleteFunc(n.changes, call.isObsolete), slices.DeleteFunc(n.reads, call.isObsolete)
+		if n.hasReading {
+			s.sendChanges(name, n)
+		}
+		if !n.polling && len(n.changes)+len(n.reads) > 0 {
+			s.send(name, workercmd.Query{}, n.reads...)
+			n.polling, n.reads = true, nil
+		}
+	}
+	s.commits = slices.DeleteFunc(s.commits, call.isObsolete)
+	if len(s.commits) > 0 && (s.commitDue || !s.hasFailure && !s.isBuilding()) {
+		s.sendCommits()
+	}
+	if s.running == 0 {
+		s.effects = append(s.effects, Finished{})
+	}
+	effects, s.effects = s.effects, nil
+	return effects
+}
+
+// isBuilding reports whether any move has yet to reach its commit.
+func (s *Set) isBuilding() bool {
+	for _, m := range s.moves {
+		if !m.over && !m.aborted && !m.switching() {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *Set) send(node string, command workercmd.Command, calls ...call) {
+	s.lastID++
+	s.sent[s.lastID] = batch{request{node, command}, calls}
+	s.effects = append(s.effects, Ask{ID: s.lastID, Node: node, Command: command})
+}
+
+// sendChanges may reorder the changes, because a move has only one at a time for each node.
+func (s *Set) sendChanges(name string, n *setNode) {
+	// An owner would take over all retained streams, which the node would then no longer restore.
+	apply := workercmd.ApplyStates{Token: workercmd.Token{Epoch: s.epoch, Load: n.load}, Retain: n.retain}
+	var states []call
+	streams := map[string][]call{} // by owner
+	for _, c := range n.changes {
+		state, isState := c.command.(workercmd.SetState)
+		stream, _ := c.command.(workercmd.SetStream)
+		switch {
+		case isState && n.load != "" && !n.restoring: // without an ID, only SetState notices a restart
+			apply.States = append(apply.States, workercmd.CopyState{VB: state.VB, State: state.State, Topology: state.Topology})
+			states = append(states, c)
+		case stream.Producer != "":
+			streams[stream.Owner] = append(streams[stream.Owner], c)
+		default:
+			s.send(name, c.command, c)
+		}
+	}
+	n.changes = nil
+	if len(states) > 0 {
+		s.send(name, apply, states...)
+	}
+	for _, owner := range slices.Sorted(maps.Keys(streams)) {
+		open := workercmd.OpenStreams{Token: workercmd.Token{Epoch: s.epoch, Owner: owner}, Streams: map[uint16]string{}, Resume: true}
+		for _, c := range streams[owner] {
+			open.Streams[c.move.plan.VB] = c.move.plan.From
+		}
+		s.send(name, open, streams[owner]...)
+	}
+}
+
+func (s *Set) sendCommits() {
+	s.lastID++
+	commit := Commit{ID: s.lastID}
+	for _, c := range s.commits {
+		commit.Plans = append(commit.Plans, c.move.plan)
+	}
+	s.sent[commit.ID], s.effects = batch{calls: s.commits}, append(s.effects, commit)
+	s.commits, s.commitDue = nil, false
+}
+
+// Answered handles the answer to an [Ask] or a [Commit] of the set.
+func (s *Set) Answered(id int, value any, err error) []Effect {
+	b, ok := s.sent[id]
+	if !ok {
+		return nil
+	}
+	delete(s.sent, id)
+	if _, isQuery := b.command.(workercmd.Query); isQuery {
+		s.handleReading(b, value, err)
+		return s.flush()
+	}
+	var partial *dcp.ApplyError
+	if errors.As(err, &partial) {
+		// The vbuckets at fault come first, because the first failure is reported as the cause.
+		for _, c := range b.calls {
+			if own := partial.ByVB[c.move.plan.VB]; own != nil {
+				s.answer(c, nil, own)
+			}
+		}
+		b.calls = slices.DeleteFunc(b.calls, func(c call) bool { return partial.ByVB[c.move.plan.VB] != nil })
+		// The other streams are open. ApplyStates, however, may have failed before it set any state.
+		if _, isOpen := b.command.(workercmd.OpenStreams); isOpen {
+			err = nil
+		}
+	}
+	for _, c := range b.calls {
+		s.answer(c, value, err)
+	}
+	return s.flush()
+}
+
+// handleReading answers the calls that a Query has settled, and schedules another for the rest.
+func (s *Set) handleReading(b batch, value any, err error) {
+	n := s.nodes[b.node]
+	reading, ok := value.(workercmd.Copies)
+	switch {
+	case errors.Is(err, context.DeadlineExceeded):
+		// The query may be behind a command that waits for a slow disk. The watchdogs notice a hang.
+		s.pollLater(b.node, b.calls)
+		return
+	case err != nil:
+	case !ok:
+		err = fmt.Errorf("%v is answered with a %T", b.command, value)
+	case !reading.Admits || n.hasReading && reading.Load != n.load:
+		err = &cluster.NodeRestartedError{Node: b.node}
+	}
+	n.polling = false
+	if err != nil {
+		for _, c := range slices.Concat(b.calls, n.changes) {
+			s.answer(c, nil, err)
+		}
+		return
+	}
+	if !n.hasReading {
+		n.hasReading, n.load = true, reading.Load
+		maps.Copy(n.retain, reading.Streams)
+		for vb, producer := range reading.Wanted {
+			n.retain[vb] = producer
+			n.restoring = n.restoring || reading.Streams[vb] != producer
+		}
+	}
+	if left := slices.DeleteFunc(b.calls, func(c call) bool { return c.isObsolete() || s.settle(c, b.node, reading) }); len(left) > 0 {
+		s.pollLater(b.node, left)
+	}
+}
+
+// settle answers a read from a node's reading, or returns false if the move has to wait on.
+func (s *Set) settle(c call, name string, reading workercmd.Copies) bool {
+	n, plan := s.nodes[name], c.move.plan
+	found, exists := reading.Copies[plan.VB]
+	wait, isWait := c.command.(workercmd.AwaitPersisted)
+	switch {
+	case !exists || found.State == mcbp.VBucketDead:
+		s.answer(c, nil, mcbp.StatusNotMyVBucket)
+	case !isWait:
+		s.answer(c, workercmd.Seqnos{High: found.HighSeqno, Persisted: found.Persisted}, nil)
+	case reading.Streams[plan.VB] != plan.From:
+		// Usually an event with the cause ends the move first. An agent that has restarted sends none.
+		if n.streamless[plan.VB] += n.interval; n.streamless[plan.VB] < s.limits.Missing {
+			return false
+		}
+		s.collect(c.move, c.move.StreamEnded(plan.From, name, errNoStream))
+	case min(found.Persisted, found.Complete) < wait.Seqno:
+		return false
+	default:
+		s.answer(c, workercmd.Persisted{}, nil)
+	}
+	return true
+}
+
+func (s *Set) pollLater(name string, reads []call) {
+	n := s.nodes[name]
+	n.polling, n.reads = true, append(reads, n.reads...)
+	n.interval = min(max(2*n.interval, firstReading), lastReading)
+	s.effects = append(s.effects, SetTimer{Timer{Kind: Poll, Node: name}, n.interval})
+}
