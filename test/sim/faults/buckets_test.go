@@ -24,6 +24,8 @@ type bucket struct {
 	rebalance.BucketConfig
 	// full is the percentage of the quota that documents take on an average node at the start.
 	full int
+	// share is the percentage that one copy of a vbucket takes then.
+	share int
 }
 
 // parseBucket reads a declaration such as "cache:ephemeral:full=70". These may follow the name:
@@ -57,7 +59,7 @@ func (w *world) parseBucket(declaration string) bucket {
 	return b
 }
 
-// declareBuckets must be called before a manager starts, whose listeners read the list.
+// declareBuckets must be called before agents and managers start.
 func (w *world) declareBuckets() {
 	declared := w.declared
 	switch {
@@ -73,10 +75,10 @@ func (w *world) declareBuckets() {
 }
 
 func (w *world) createBuckets() {
-	for _, b := range w.buckets {
+	for i, b := range w.buckets {
 		require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), b.BucketConfig))
 		if b.full > 0 {
-			w.fill(b)
+			w.fill(&w.buckets[i])
 		}
 	}
 }
@@ -86,7 +88,7 @@ func (w *world) createBuckets() {
 const fullest = 80
 
 // fill writes documents that the ledger doesn't follow, and that engines can't compress.
-func (w *world) fill(b bucket) {
+func (w *world) fill(b *bucket) {
 	const documents = 32 // per vbucket
 	copies, total, most := map[string]int{}, 0, 0
 	for _, at := range vbucketsOf(b.Name) {
@@ -95,8 +97,8 @@ func (w *world) fill(b bucket) {
 			total, most = total+1, max(most, copies[node])
 		}
 	}
-	percent := int(b.QuotaBytes / 100)
-	value := make([]byte, min(b.full*percent*(w.nodes-w.spares)/total, fullest*percent/most)/documents)
+	b.share = min(b.full*(w.nodes-w.spares)/total, fullest/most)
+	value := make([]byte, int(b.QuotaBytes/100)*b.share/documents)
 	_, err := rand.NewChaCha8([32]byte{}).Read(value)
 	require.NoError(w.t, err)
 	c := w.newClient()
@@ -111,6 +113,16 @@ func (w *world) fill(b bucket) {
 			require.NoError(w.t, err, "filling %v", at)
 		}
 	}
+}
+
+// fitsOn reports whether so many nodes certainly have room for all copies.
+func (b bucket) fitsOn(nodes int) bool {
+	copies := vbuckets * min(b.Replicas+1, nodes)
+	return (copies+nodes-1)/nodes*b.share <= fullest
+}
+
+func (w *world) bucket(name string) bucket {
+	return w.buckets[slices.IndexFunc(w.buckets, func(b bucket) bool { return b.Name == name })]
 }
 
 func vbucketsOf(bucket string) (all []vbucket) {
@@ -151,4 +163,80 @@ func (w *world) describeBuckets() string {
 		lines = append(lines, line)
 	}
 	return strings.Join(lines, "\n")
+}
+
+// randomBuckets returns an ordinary bucket, and one or two that may get in its way.
+func randomBuckets(dice *rand.Rand) []string {
+	declared, others := []string{firstBucket}, []string{
+		"logs:replicas=0", "cache:ephemeral:replicas=0", "carts:ephemeral:replicas=1:full=70", "tokens:ephemeral",
+		"archive:replicas=1:full=70", "stock:files:replicas=2", "users:replicas=1:full=20",
+	}
+	for _, i := range dice.Perm(len(others))[:1+dice.IntN(2)] {
+		declared = append(declared, others[i])
+	}
+	return declared
+}
+
+// randomOutages is like [randomStory], but the buckets differ, and the cluster is left alone after
+// most faults.
+func randomOutages(dice *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 3 + dice.IntN(3), replicas: 1 + dice.IntN(2), agents: dice.IntN(8) > 0, declared: randomBuckets(dice)}
+	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
+	add := func(node int, steps string) {
+		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", fmt.Sprint("n", node)), ", ")...)
+	}
+	everywhere := func(steps string) {
+		for _, node := range dice.Perm(s.nodes) {
+			add(node, steps)
+		}
+	}
+	pause := func() {
+		moment := fmt.Sprintf("wait %dms", 1+dice.IntN(9000))
+		add(0, pick("settle", "settle", "settle", moment, moment+", stop-manager, start-manager, settle"))
+	}
+	if s.agents && dice.IntN(6) > 0 {
+		add(0, "auto after_s=5 rebuild_after_s=1 max_nodes="+pick("1", "2", "2")+" add_back_after_s="+pick("3", "3", "-1"))
+	}
+	faults := [][2]string{
+		{"kill N", "start N"},
+		{"kill N", "start N"},
+		{"kill N, kill-agent N", "start N, start-agent N"},
+		{"stop N", "start N"},
+		{"freeze N", "thaw N"},
+		{"cut N", "join N"},
+		{"kill N, fail-disk N, start N", "mend-disk N"},
+	}
+	if *program != "" { // a real disk has to be prepared
+		faults = faults[:len(faults)-1]
+	}
+	order, first, second := dice.Perm(s.nodes), faults[dice.IntN(len(faults))], faults[dice.IntN(len(faults))]
+	switch dice.IntN(8) {
+	case 0: // all machines reboot twice, maybe with no writes in between
+		add(order[0], pick("wait 1ms", "kill N, start N, settle")+", clients "+pick("on", "off"))
+		for range 2 {
+			add(0, pick("stop-manager", "wait 1ms"))
+			everywhere("stop N, kill-agent N, wait " + pick("1ms", "1s"))
+			everywhere("start N, start-agent N, start-manager, wait " + pick("1ms", "5s"))
+			add(0, "wait 10s")
+		}
+		add(0, "clients on")
+	case 1: // the power fails, and one machine stays off
+		add(0, "stop-manager")
+		everywhere("kill-agent N, kill N")
+		for _, node := range order[1:] {
+			add(node, "start N, start-agent N, start-manager, wait "+pick("1ms", "5s"))
+		}
+	case 2: // a node crashes during a rebalance
+		add(order[1], fmt.Sprintf("start-rebalance N, wait %dms", 1+dice.IntN(600)))
+		add(order[dice.IntN(2)], "kill N, "+pick("start N", "settle, start N"))
+	default:
+		steps := []func(){func() { add(order[0], first[1]) }, func() { add(order[1], second[0]) }}
+		add(order[0], first[0])
+		for _, i := range dice.Perm(2)[:dice.IntN(3)] {
+			pause()
+			steps[i]()
+		}
+	}
+	add(order[0], "settle, "+pick("obey", "obey", "obey N"))
+	return s, story, false
 }

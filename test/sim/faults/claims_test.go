@@ -1,7 +1,6 @@
 package faults
 
 import (
-	"encoding/json"
 	"fmt"
 	"maps"
 	"regexp"
@@ -35,7 +34,7 @@ const (
 // wait lets time pass without new faults, and checks the status meanwhile.
 func (w *world) wait(d time.Duration) {
 	began := time.Now()
-	if w.manager == nil || d < healthyFor {
+	if w.manager == nil || d < healthyFor || w.quiet.Load() { // the checks write
 		elapse(d)
 		return
 	}
@@ -202,9 +201,7 @@ func (w *world) checkAdvised() {
 		})
 		return len(broken) == 0
 	}) {
-		status, err := json.Marshal(w.status())
-		require.NoError(w.t, err)
-		w.accusef("%v are not whole, and neither the status nor their explanations have advice: %s", broken, status)
+		w.accusef("%v are not whole, and neither the status nor their explanations have advice: %s", broken, w.statusJSON())
 	}
 }
 

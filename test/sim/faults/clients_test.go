@@ -27,7 +27,9 @@ const (
 
 var lulls = flag.Bool("lulls", false, "make the clients pause half of the time")
 
-func lull() bool { return *lulls && time.Now().Unix()/lullSeconds%2 == 1 }
+func (w *world) isLull() bool {
+	return w.quiet.Load() || *lulls && time.Now().Unix()/lullSeconds%2 == 1
+}
 
 // client sends requests to the active that the current map names. Faults of the network don't affect it.
 type client struct {
@@ -132,7 +134,7 @@ func (w *world) startWriters() (stop func()) {
 			ticker := time.NewTicker(writeInterval)
 			defer ticker.Stop()
 			for turn := 0; ctx.Err() == nil; turn++ {
-				if !lull() {
+				if !w.isLull() {
 					_ = c.write(all[turn%len(all)], level) // a failed write promises nothing
 				}
 				<-ticker.C

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -42,6 +43,18 @@ type shape struct {
 	sessions bool
 }
 
+// header returns the shape as a story declares it.
+func (s shape) header() string {
+	header := fmt.Sprintf("nodes=%d spares=%d replicas=%d", s.nodes, s.spares, s.replicas)
+	words := []string{"agents", "young", "sessions", "buckets=(" + strings.Join(s.declared, ", ") + ")"}
+	for i, set := range []bool{s.agents, s.young, s.sessions, s.declared != nil} {
+		if set {
+			header += " " + words[i]
+		}
+	}
+	return header
+}
+
 // world is the machines of one simulation.
 type world struct {
 	shape
@@ -62,6 +75,7 @@ type world struct {
 	// manager is nil while none runs. endLease takes its store away.
 	manager  *rebalance.Cluster
 	endLease func()
+	halted   bool
 	metrics  *prometheus.Registry
 
 	// autoFailover is in the configuration of each manager.
@@ -74,6 +88,9 @@ type world struct {
 	armed atomic.Pointer[trap]
 
 	ledger *ledger
+	history
+	// quiet means that the clients make no changes.
+	quiet atomic.Bool
 	// restarts tells the clients with sessions of engines that have started again, and touches counts their touches.
 	restarts chan string
 	touches  atomic.Uint32
@@ -106,6 +123,12 @@ type machine struct {
 	// faults are those of an embedded engine. badDisk and deaf are among them, or nil.
 	faults        *fault.Script
 	badDisk, deaf *fault.Fault
+	// diskFails and consumersHang are set during those faults, also for a real engine.
+	diskFails, consumersHang bool
+	// condition is as of the last step, and changed is when it began. The last period in which the
+	// machine worked and that has ended went from recovered to failed.
+	condition                  condition
+	changed, recovered, failed time.Time
 	// ballast is the file that fills the small disk of a real engine.
 	ballast string
 	// saved is a folder with an earlier copy of the engine's files.
@@ -135,6 +158,7 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	var err error
 	w.maps, err = store.NewBuckets(t.Context(), w.store)
 	require.NoError(t, err)
+	w.declareBuckets()
 	for i := range s.nodes {
 		m := &machine{name: fmt.Sprint("n", i), dir: filepath.Join(dir, fmt.Sprint(i)), faults: fault.NewScript(seed)}
 		require.NoError(t, os.Mkdir(m.dir, 0o700))
@@ -142,7 +166,6 @@ func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 		w.startEngine(m)
 		w.startAgent(m)
 	}
-	w.declareBuckets()
 	w.startManager()
 	w.createBuckets()
 	return w
@@ -162,6 +185,7 @@ func (w *world) close() {
 
 func (w *world) startEngine(m *machine) {
 	if m.engine == nil {
+		w.markExited(m, false)
 		m.engine = w.newEngine(m)
 		m.starts++
 		select {
@@ -179,6 +203,7 @@ func (w *world) stopEngine(m *machine) {
 	w.ledger.failed(m.name, time.Now())
 	require.NoError(w.t, m.engine.Close())
 	m.engine, m.frozen = nil, false
+	w.markExited(m, true)
 }
 
 // killEngine kills an engine at the worst moment: its disk lags, and it has just acknowledged a durable write whose commit is still in transit.
@@ -258,6 +283,7 @@ func (w *world) startAgent(m *machine) {
 	agent, err := rebalance.OpenAgent(w.t.Context(), rebalance.AgentConfig{
 		Node: m.name, Engine: m.addr(), Listener: w.net.Listen(m.agentAddr()), Dial: w.dialer("agent-" + m.name), LookupHost: w.resolver(m.name),
 		State: filepath.Join(m.dir, "agent.state"), Log: w.log.With("agent", m.name), Credentials: credentials(),
+		EngineFolder: w.engineFolder(m),
 	})
 	require.NoError(w.t, err)
 	m.agent = agent
@@ -271,16 +297,17 @@ func (w *world) killAgent(m *machine) {
 	}
 }
 
+func (w *world) forbid(who string, forbidden bool) {
+	for _, m := range w.machines {
+		w.net.Forbid(who, m.addr(), forbidden)
+		w.net.Forbid(who, m.agentAddr(), forbidden)
+	}
+}
+
 // kill ends a program that can send nothing any more.
 func (w *world) kill(who string, end func(context.Context) error) {
-	forbid := func(forbidden bool) {
-		for _, m := range w.machines {
-			w.net.Forbid(who, m.addr(), forbidden)
-			w.net.Forbid(who, m.agentAddr(), forbidden)
-		}
-	}
-	forbid(true)
-	defer forbid(false)
+	w.forbid(who, true)
+	defer w.forbid(who, false)
 	ctx, cancel := context.WithTimeout(context.Background(), time.Hour)
 	defer cancel()
 	assert.NoError(w.t, end(ctx), "%s does not end", who)
@@ -334,6 +361,13 @@ func (w *world) startManager() {
 	}
 }
 
+// haltManager takes the store and the network away from the manager, without waiting for it.
+func (w *world) haltManager() {
+	w.halted = true
+	w.around.readOnly.Store(true)
+	w.forbid(managerHost, true)
+}
+
 func (w *world) stopManager() {
 	if w.manager == nil {
 		return
@@ -342,5 +376,8 @@ func (w *world) stopManager() {
 		w.endLease()
 		return w.manager.Close(ctx)
 	})
-	w.manager = nil
+	if w.halted {
+		w.around.readOnly.Store(false)
+	}
+	w.manager, w.halted = nil, false
 }

@@ -19,12 +19,20 @@
 //   - Following advice makes no vbucket unusable, and a cluster that isn't whole either heals or has advice.
 //   - No advice cancels the automatic return of a node.
 //
+// Outages are judged by the steps "settle" and "obey". Three minutes after the last fault:
+//
+//   - A bucket serves, and takes durable writes, if its own copies allow that. The exceptions are
+//     cluster-wide refusals, impaired disks and links, and work that is left to the operator.
+//   - Any other outage has a true reason in the status, and advice that ends it, even if a machine
+//     is lost for good.
+//   - No loss is reported after only clean stops of persistent buckets. This is checked at all times.
+//
 // The checks allow for two limits that the manual states. A failover may be refused if the node was lost together with the manager, during a move
 // or in a bucket's first 2 s. And after a crash without a failover, only an operator's rebalance evens out the load.
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //
-//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles] [-failing-reads] [-slowness]
+//	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles | -outages] [-failing-reads] [-slowness]
 //
 // A failure prints its steps, which can be pasted into that file.
 package faults

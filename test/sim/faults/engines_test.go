@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -23,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/test/engine/daemon"
 )
 
@@ -92,6 +94,27 @@ func (w *world) newEngine(m *machine) engine {
 	})
 	require.NoError(w.t, err)
 	return node
+}
+
+// engineFolder is only known to agents if a bucket is ephemeral, because they then also report the
+// real memory and disk instead of the simulated ones.
+func (w *world) engineFolder(m *machine) string {
+	if slices.ContainsFunc(w.buckets, func(b bucket) bool { return b.Kind == rebalance.Ephemeral }) {
+		return m.dir
+	}
+	return ""
+}
+
+// markExited gives an agent the proof that its embedded engine has exited, or takes it away. The
+// proof is the lock file of "shearpin engine", with no process that holds it.
+func (w *world) markExited(m *machine, exited bool) {
+	switch lock := filepath.Join(m.dir, "daemon.lock"); {
+	case *program != "":
+	case exited:
+		require.NoError(w.t, os.WriteFile(lock, nil, 0o600))
+	default:
+		require.NoError(w.t, os.RemoveAll(lock))
+	}
 }
 
 // realEngine is a daemon on loopback. Connections reach it through the simulated network, so that the same faults can be made.

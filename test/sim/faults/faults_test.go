@@ -27,6 +27,7 @@ var (
 	aims       = flag.Bool("aims", false, "make a random fault fall between two steps of an operation")
 	surrounded = flag.Bool("surroundings", false, "add slow and dead resolvers, wrong clocks and read-only disks to the random faults")
 	meddles    = flag.Bool("meddles", false, "let the operator give commands while the cluster heals itself")
+	unattended = flag.Bool("outages", false, "give the cluster buckets of different kinds, and leave it alone after random faults")
 	misreads   = flag.Bool("failing-reads", false, "let single reads of managers and agents fail between the random faults")
 	slowness   = flag.Bool("slowness", false, "let disks and links become slow between the random faults")
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
@@ -70,7 +71,11 @@ func (c *counts) String() string {
 //	spring                                  or else in what it does by itself now
 //	losses                                  count the vbuckets that the status warns of
 //	stop-manager, start-manager
+//	halt-manager                            for a trap: it changes nothing more, as if it had died. stop-manager must follow
 //	wait DURATION                           and check what the manager claims meanwhile
+//	settle                                  wait until no outage is needless, and check the reasons for the others
+//	obey [NODE...]                          follow the advice until there is no outage; the nodes can't be repaired
+//	clients on|off                          whether they make changes
 //	await-rebuild                           wait until one has begun
 //	advice                                  enter the command that the status recommends
 //	shearpin ...                            enter this command
@@ -94,6 +99,7 @@ func (w *world) step(line string) (outcome string) {
 		m = w.withoutActives()
 		words[len(words)-1] = m.name
 	}
+	defer w.record(words[0])()
 	switch words[0] {
 	case "stop":
 		w.stopEngine(m)
@@ -174,12 +180,20 @@ func (w *world) step(line string) (outcome string) {
 	case "stop-manager":
 		w.check()
 		w.stopManager()
+	case "halt-manager":
+		w.haltManager()
 	case "start-manager":
 		w.startManager()
 	case "wait":
 		d, err := time.ParseDuration(words[1])
 		require.NoError(w.t, err)
 		w.wait(d)
+	case "settle":
+		w.settle()
+	case "obey":
+		w.obey(words[1:])
+	case "clients":
+		w.quiet.Store(words[1] == "off")
 	case "await-rebuild":
 		w.awaitRebuild()
 	case "advice":
@@ -218,6 +232,7 @@ func (w *world) withoutActives() *machine {
 func simulate(t *testing.T, s shape, seed uint64, story []string, counts *counts) (outcomes []string) {
 	inTime(t, func(t *testing.T) {
 		w := newWorld(t, s, seed, counts)
+		w.cleanSince = time.Now()
 		defer w.startWriters()()
 		if !s.young {
 			elapse(11 * time.Second)
@@ -265,8 +280,8 @@ func TestStories(t *testing.T) {
 
 func TestRandomFaults(t *testing.T) {
 	t.Parallel()
-	chosen := slices.DeleteFunc([]bool{*partitions, *aims, *surrounded, *meddles}, func(set bool) bool { return !set })
-	require.LessOrEqual(t, len(chosen), 1, "-partitions, -aims, -surroundings and -meddles exclude each other")
+	chosen := slices.DeleteFunc([]bool{*partitions, *aims, *surrounded, *meddles, *unattended}, func(set bool) bool { return !set })
+	require.LessOrEqual(t, len(chosen), 1, "-partitions, -aims, -surroundings, -meddles and -outages exclude each other")
 	var all counts
 	t.Cleanup(func() { t.Logf("%d simulations: %s", *sims, &all) })
 	for i := range uint64(*sims) {
@@ -282,6 +297,8 @@ func TestRandomFaults(t *testing.T) {
 				invent = randomSurroundings
 			} else if *meddles {
 				invent = randomMeddling
+			} else if *unattended {
+				invent = randomOutages
 			}
 			dice := rand.New(rand.NewPCG(seed, 0))
 			s, story, single := invent(dice)
@@ -296,8 +313,7 @@ func TestRandomFaults(t *testing.T) {
 			}
 			defer func() {
 				if t.Failed() {
-					t.Logf("story nodes=%d spares=%d replicas=%d seed=%d sessions%s\n%s", s.nodes, s.spares, s.replicas, seed,
-						map[bool]string{true: " agents"}[s.agents]+map[bool]string{true: " young"}[s.young], strings.Join(story, ", "))
+					t.Logf("story %s seed=%d\n%s", s.header(), seed, strings.Join(story, ", "))
 				}
 			}()
 			outcomes := simulate(t, s, seed, story, &all)

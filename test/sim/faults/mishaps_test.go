@@ -61,6 +61,7 @@ func (w *world) killInTakeover(m *machine) {
 
 // deafen makes an engine stop reading from the connections of its DCP consumers, or lets it go on.
 func (w *world) deafen(m *machine, deaf bool) {
+	m.consumersHang = deaf
 	if engine, ok := m.engine.(*realEngine); ok {
 		engine.deaf.Store(deaf)
 	} else if deaf {
@@ -111,6 +112,7 @@ func (w *world) shrinkDisk(m *machine) {
 
 // failDisk fills the disk of a machine.
 func (w *world) failDisk(m *machine) {
+	m.diskFails = true
 	w.ledger.failed(m.name, time.Now())
 	if *program == "" {
 		var err error
@@ -124,6 +126,7 @@ func (w *world) failDisk(m *machine) {
 
 // mendDisk does nothing unless the disk is full.
 func (w *world) mendDisk(m *machine) {
+	m.diskFails = false
 	if m.badDisk != nil {
 		m.badDisk.Remove()
 	}

@@ -28,6 +28,7 @@ func (w *world) status() rebalance.Status {
 	status, err := w.manager.Status(w.t.Context())
 	require.NoError(w.t, err)
 	for _, b := range status.Buckets {
+		w.checkNoFalseLoss(b)
 		for _, loss := range b.Losses {
 			if !slices.ContainsFunc(w.afterwards, loss.Found.Equal) {
 				w.ledger.warned(b.Name, loss)
@@ -70,6 +71,16 @@ func (w *world) followAdvice() (outcome string) {
 
 // advised returns that command, or "".
 func (w *world) advised() string {
+	for _, a := range w.advice() {
+		if a.Command != "" && !strings.Contains(a.Command, "NAME=") { // the operator has no new machine
+			return a.Command
+		}
+	}
+	return ""
+}
+
+// advice returns the remedies for vbuckets that need a decision, and then those for the cluster.
+func (w *world) advice() []rebalance.Remedy {
 	status := w.status()
 	var advice []rebalance.Remedy
 	for _, b := range status.Buckets {
@@ -83,17 +94,13 @@ func (w *world) advised() string {
 			}
 		}
 	}
-	for _, a := range append(advice, status.Advice...) {
-		if a.Command != "" && !strings.Contains(a.Command, "NAME=") { // the operator has no new machine
-			return a.Command
-		}
-	}
-	return ""
+	return append(advice, status.Advice...)
 }
 
 // enter runs a command line of shearpin, and returns "ok", "refused" or "failed".
 func (w *world) enter(words []string) string {
 	defer w.check()
+	w.intervened = true
 	ctx, cancel := context.WithTimeout(w.t.Context(), commandTimeout)
 	defer cancel()
 	var err error
@@ -115,6 +122,8 @@ func (w *world) enter(words []string) string {
 		err = w.promoteKept(ctx, words[1], words[2])
 	case words[0] == "nodes" && words[1] == "add":
 		err = w.manager.AddNode(ctx, w.node(words[2]))
+	case words[0] == "nodes" && words[1] == "remove":
+		err = w.manager.RemoveNode(ctx, words[2])
 	case words[0] == "auto-failover":
 		err = w.manager.ResetAutoFailover(ctx)
 	case words[0] == "stop":
@@ -273,6 +282,7 @@ func (w *world) activeExcept(leaving []string) (names []string) {
 
 // launch starts a "rebalance", a "removal" or a "graceful" failover. It doesn't wait for the outcome, and doesn't mind a refusal.
 func (w *world) launch(kind string, leaving []string, paused bool) {
+	w.intervened = true
 	w.startManager()
 	var run *rebalance.Run
 	var err error
@@ -342,9 +352,7 @@ func (w *world) recover() {
 			}
 		}
 	}
-	status, err := json.Marshal(w.status())
-	require.NoError(w.t, err)
-	w.t.Errorf("the advice does not lead to a working cluster: %s", status)
+	w.t.Errorf("the advice does not lead to a working cluster: %s", w.statusJSON())
 }
 
 func (w *world) takesDurableWrites() bool {

@@ -45,7 +45,9 @@ func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
 		for {
 			select {
 			case node := <-w.restarts:
-				rushing.Go(func() { w.rush(ctx, node) })
+				if !w.quiet.Load() {
+					rushing.Go(func() { w.rush(ctx, node) })
+				}
 			case <-ctx.Done():
 				return
 			}
@@ -54,7 +56,7 @@ func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
 	ticker := time.NewTicker(writeInterval)
 	defer ticker.Stop()
 	for ; ctx.Err() == nil; <-ticker.C {
-		if lull() {
+		if w.isLull() {
 			continue
 		}
 		switch at := all[dice.IntN(len(all))]; dice.IntN(6) { // a failed request promises nothing

@@ -95,6 +95,13 @@ func (s *surroundings) knows(host, name string) bool {
 	return lookupTimes[s.resolvers[host]] == 0 || s.answers[host][name] == s.address(name)
 }
 
+// resolves reports whether a host's resolver answers at once.
+func (s *surroundings) resolves(host string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return lookupTimes[s.resolvers[host]] == 0
+}
+
 // unresolved reports whether the status rightly says that it knows nothing about a node, for lack of its address.
 func (w *world) unresolved(name string) bool {
 	says := slices.ContainsFunc(w.manager.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Problem == cluster.NodeUnresolved })
