@@ -27,6 +27,9 @@ type AgentConfig struct {
 	LocalTLS string
 	// EngineFolder is the engine's working directory on this machine. If it is set, the agent reports the machine's memory, and the free space
 	// of the disks that hold the buckets. That needs Linux.
+	//
+	// If the folder has a file daemon.lock, the engine's process must hold an exclusive flock on it, as
+	// it does under "shearpin engine". A free lock then proves that its ephemeral copies are gone.
 	EngineFolder string
 	// Listen is the host:port at which managers reach the agent. Port 0 picks a free one.
 	Listen string

@@ -212,6 +212,8 @@ type Trouble struct {
 	Reason  string              `json:"reason,omitempty"`
 	// Stopping means that the engine has been told to shut down. Only agents know that.
 	Stopping bool `json:"stopping,omitempty"`
+	// Exited means that the agent has proof that the engine's process has ended.
+	Exited bool `json:"exited,omitempty"`
 }
 
 func (e *Trouble) Error() string {

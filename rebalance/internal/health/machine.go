@@ -373,6 +373,10 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 	}
 	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
 	n.Stopping = is.State == cluster.NodeDown && (n.Stopping || n.failure.Stopping)
+	n.Exited, n.FullBuckets = is.Problem == cluster.NodeRefused && n.failure.Exited, ""
+	if is.Problem == cluster.NodeFull && n.Machine.Unwritable+n.Unreadable+n.outages.flapping(now) == "" {
+		n.FullBuckets = outOfMemory(n.buckets.signs)
+	}
 	if n.Node == n.shown {
 		return nil
 	}

@@ -2,6 +2,8 @@
 package health
 
 import (
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -22,6 +24,11 @@ type Node struct {
 	Reason  string
 	// Stopping means that the node is down, and that its outage began with an orderly shutdown of its engine.
 	Stopping bool
+	// Exited means that the node is down, and that its agent has proof that the engine's process has ended.
+	Exited bool
+	// FullBuckets names the buckets that lack memory, separated by blanks, if that is the only problem
+	// of a node that is full. It is a string so that nodes can be compared.
+	FullBuckets string
 	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that no agent has measured the disk since.
 	DiskWasFull bool
 	// lookups is the last result of [Options].Lookups.
@@ -54,4 +61,10 @@ func (n Node) Gone() bool {
 // Starting reports whether the node is about to serve its buckets.
 func (n Node) Starting() bool {
 	return n.State == cluster.NodeDown && (n.Problem == cluster.NodeWarmingUp || n.Problem == cluster.NodeNoBucket)
+}
+
+// IsFullFor reports whether the node takes no more data for a bucket. Each bucket has its own memory
+// quota, but all share the disk.
+func (n Node) IsFullFor(bucket string) bool {
+	return n.Problem == cluster.NodeFull && (n.FullBuckets == "" || slices.Contains(strings.Fields(n.FullBuckets), bucket))
 }

@@ -61,19 +61,33 @@ func (s signs) usedUp() bool {
 	return s.staysAbove || s.Memory.aboveLimit() && (s.Memory.Ejects == EjectsNothing || s.Memory.Documents > s.Memory.Full)
 }
 
-// full returns why the bucket takes no more data, or "".
-func (s signs) full(bucket string, now time.Time) string {
+// diskFailure returns why the bucket's disk takes no more data, or "".
+func (s signs) diskFailure() string {
 	switch {
 	case s.Disk.Error != "":
 		return "its disk accepts no writes: " + s.Disk.Error
-	case now.Sub(s.writeFailed) < failureWindow:
+	case s.checked.Sub(s.writeFailed) < failureWindow:
 		return "writes to its disk fail"
 	case s.Disk.PendingWrite >= diskHangTimeout:
 		return "a write to its disk hangs"
-	case now.Sub(s.refusedAll) < failureWindow:
-		return fmt.Sprintf("bucket %q refuses all writes for lack of memory", bucket)
 	}
 	return ""
+}
+
+func (s signs) refusesWrites() bool { return s.checked.Sub(s.refusedAll) < failureWindow }
+
+// outOfMemory returns [Node].FullBuckets, which is empty if a disk fails.
+func outOfMemory(all map[string]signs) string {
+	var buckets []string
+	for _, bucket := range slices.Sorted(maps.Keys(all)) {
+		switch s := all[bucket]; {
+		case s.diskFailure() != "":
+			return ""
+		case s.usedUp() || s.refusesWrites():
+			buckets = append(buckets, bucket)
+		}
+	}
+	return strings.Join(buckets, " ")
 }
 
 // readSigns evaluates the usage of all buckets. It returns their updated signs, why the node takes no more data, and why it can't read its disk.
@@ -89,8 +103,10 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 		if is.usedUp() {
 			reasons = append(reasons, fmt.Sprintf("bucket %q has used up its memory", bucket))
 		}
-		if reason := is.full(bucket, now); reason != "" {
+		if reason := is.diskFailure(); reason != "" {
 			reasons = append(reasons, reason)
+		} else if is.refusesWrites() {
+			reasons = append(reasons, fmt.Sprintf("bucket %q refuses all writes for lack of memory", bucket))
 		}
 		if now.Sub(is.readFailed) < failureWindow {
 			unreadable = "reads from its disk fail"

@@ -181,6 +181,7 @@ func (e *Engine) healthConnect(ctx context.Context, _ string, _ Question) (any, 
 			}
 		}
 		if trouble.Problem == cluster.NodeRefused {
+			trouble.Exited = e.Meter.HasExited()
 			if last := e.Meter.LastError(); last != "" {
 				trouble.Reason += ". Its last error: " + printable.Line(last)
 			}

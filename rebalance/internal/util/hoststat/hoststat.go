@@ -15,6 +15,8 @@ import (
 const (
 	// CgroupFile is a copy of the engine's /proc/self/cgroup. The agent's own cgroup has other limits.
 	CgroupFile = "cgroup"
+	// LockFile is locked by the engine's process for as long as it lives.
+	LockFile = "daemon.lock"
 	// StoppingFile exists from when the engine is told to shut down until it is started again.
 	StoppingFile = "stopping"
 	// StoppedFile is touched whenever the engine has exited cleanly.
@@ -116,6 +118,13 @@ func (m *Meter) Stopping() (is bool) {
 		is = err == nil
 	})
 	return is
+}
+
+// HasExited reports whether the engine's process is proved to have ended. A refused connection is no
+// proof, because a firewall or a new port has the same effect.
+func (m *Meter) HasExited() (exited bool) {
+	m.measure(func() { exited = isUnlocked(filepath.Join(m.folder, LockFile)) })
+	return exited
 }
 
 // recent is how long an error counts as the reason why the engine is down. An engine that keeps exiting repeats its error more often.

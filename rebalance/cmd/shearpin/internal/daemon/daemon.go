@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
 // Config describes a daemon. All paths are absolute.
@@ -93,7 +94,7 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 		return nil, err
 	}
 	// A second daemon would share the port and the buckets' files without any error.
-	running, err = lock(c.path("daemon.lock"), false)
+	running, err = c.lockFolder(ctx)
 	if errors.Is(err, errLocked) {
 		return nil, fmt.Errorf("an engine is already running in %s", c.Folder)
 	} else if err != nil {
@@ -105,6 +106,19 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	_ = c.changeGate(gate.restarted) // on a full disk the buckets stay open, because the agent could not open them again either
 	c.recordCgroup()
 	return running, nil
+}
+
+// lockFolder tries for a second, because the agent takes the lock for a moment to see whether an
+// engine is running.
+func (c *Config) lockFolder(ctx context.Context) (*os.File, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for {
+		running, err := lock(c.path(hoststat.LockFile), false)
+		if !errors.Is(err, errLocked) || !timing.Sleep(ctx, 10*time.Millisecond) {
+			return running, err
+		}
+	}
 }
 
 // recordCgroup records the engine's cgroup, from which the agent reads its memory limit. Without the file, the agent reports the memory of the whole machine,
