@@ -102,8 +102,11 @@ type AutoFailoverDecision struct {
 	// Refused is the reason for not failing the nodes over. It is empty if the failover is allowed.
 	Refused AutoFailoverRefusal `json:"refused,omitempty"`
 	// Reason explains Refused.
-	Reason string    `json:"reason,omitempty"`
-	At     time.Time `json:"at"`
+	Reason string `json:"reason,omitempty"`
+	// Waiting names the buckets that can't be failed over safely, and wait for the nodes. The other
+	// buckets are failed over all the same. It is empty if the refusal concerns the whole cluster.
+	Waiting []string  `json:"waiting,omitempty"`
+	At      time.Time `json:"at"`
 }
 
 func (AutoFailoverDecision) clusterEvent() {}

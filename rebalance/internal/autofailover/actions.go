@@ -1,6 +1,7 @@
 package autofailover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // The functions in this file run outside the process's mailbox.
@@ -26,42 +29,45 @@ type attempt struct {
 	// dryRunFirst means that a dry run comes first, so that no running operation is stopped for a failover that would be refused.
 	dryRunFirst bool
 	// decided is called just before the failover begins.
-	decided func()
+	decided func(plan)
 }
 
-func (a *attempt) request() cluster.FailoverRequest {
+func (a *attempt) request(p plan) cluster.FailoverRequest {
 	var why []string
 	for _, step := range a.seen {
 		why = append(why, step.Text)
 	}
-	return cluster.FailoverRequest{Nodes: a.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
+	return cluster.FailoverRequest{Nodes: p.nodes, Who: automaticOrigin, Reason: strings.Join(why, "; "), RiskDurable: !*a.basis.Settings.KeepDurable}
 }
 
-// try runs an attempt, and returns why it was refused or failed. If the mode is "watch", it only does a dry run.
-func (s *Service) try(ctx context.Context, a *attempt) error {
+// try runs an attempt, and returns its plan, or why it was refused or failed. If the mode is "watch",
+// it only does a dry run.
+func (s *Service) try(ctx context.Context, a *attempt) (plan, error) {
 	if acts := a.basis.Settings.Mode == cluster.AutoFailoverOn; !acts || a.dryRunFirst {
-		if err := s.check(ctx, a); err != nil || !acts {
-			return err
+		refused, err := s.check(ctx, a, a.basis.plan(a.nodes, nil), true)
+		p := a.basis.plan(a.nodes, refused)
+		if err = cmp.Or(err, p.refusal()); err != nil || !acts {
+			return p, err
 		}
 	}
-	_, err := s.Orchestrator.FailoverIf(ctx, a.request(), func(ctx context.Context, problem error) (func(*catalog.Healing), error) {
-		return s.confirm(ctx, a, problem)
-	})
-	return err
+	result, err := s.Orchestrator.AsFailover(ctx, a.nodes, func(ctx context.Context) (any, error) { return s.failOver(ctx, a) })
+	p, _ := result.(plan)
+	return p, err
 }
 
 // checkTimeout bounds a check of the copies. Each of its queries has a shorter timeout.
 const checkTimeout = time.Minute
 
-// check does a dry run of the failover, and returns why it would be refused or incomplete.
-func (s *Service) check(ctx context.Context, a *attempt) error {
+// check does a dry run of a plan, and returns why the failover of some buckets would be unsafe or
+// incomplete.
+func (s *Service) check(ctx context.Context, a *attempt, p plan, forecast bool) (map[string]error, error) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	report, err := s.Failovers.DryRun(ctx, a.request())
-	if err == nil {
-		return report.Err
+	refused, err := s.Failovers.CheckEach(ctx, a.request(p), p.scope, forecast)
+	for bucket, why := range refused {
+		refused[bucket] = s.withSeqnos(ctx, a, why)
 	}
-	return s.withSeqnos(ctx, a, err)
+	return refused, err
 }
 
 // withSeqnos adds the last known seqnos of one affected vbucket to a refusal that is due to stale copies.
@@ -89,26 +95,36 @@ func (s *Service) withSeqnos(ctx context.Context, a *attempt, refusal error) err
 // errRecovered ends an attempt that is no longer needed.
 var errRecovered = errors.New("a node has come back, or the settings have changed")
 
-// confirm checks all rules again while nothing else can change the cluster. It takes a new snapshot, because querying the nodes has taken time.
-func (s *Service) confirm(ctx context.Context, a *attempt, problem error) (func(*catalog.Healing), error) {
+// failOver checks all rules again while nothing else can change the cluster, and fails over the
+// buckets that are safe.
+func (s *Service) failOver(ctx context.Context, a *attempt) (p plan, err error) {
+	f, err := s.confirm(ctx, a)
+	if err != nil {
+		return p, err
+	}
+	checked := f.plan(a.nodes, nil)
+	refused, problem := s.check(ctx, a, checked, false)
+	if f, err = s.confirm(ctx, a); err != nil || problem != nil { // querying the nodes has taken time
+		return p, cmp.Or(err, problem)
+	}
+	if p = f.plan(a.nodes, refused); !p.isWithin(checked) {
+		return p, errRecovered
+	}
+	if err := cmp.Or(p.refusal(), s.findDamage(ctx, f, s.Snapshot())); err != nil {
+		return p, err
+	}
+	a.decided(p)
+	_, err = s.Failovers.Execute(ctx, a.request(p), p.scope, func(h *catalog.Healing) { recordFailover(h, p, a.seen, f) })
+	return p, err
+}
+
+// confirm takes a new snapshot, and checks an attempt against it.
+func (s *Service) confirm(ctx context.Context, a *attempt) (*facts, error) {
 	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	if err := f.confirms(a); err != nil {
-		return nil, err
-	}
-	if problem != nil {
-		return nil, s.withSeqnos(ctx, a, problem)
-	}
-	if err := s.findDamage(ctx, f, s.Snapshot()); err != nil {
-		return nil, err
-	}
-	a.decided()
-	if len(a.seen) == 0 { // the attempt completes an earlier failover, which has already been counted
-		return nil, nil //nolint:nilnil // nothing to add
-	}
-	return func(h *catalog.Healing) { recordFailover(h, a.nodes, a.seen, f) }, nil
+	return f, f.confirms(a)
 }
 
 // confirms checks an attempt against f, a later snapshot. It first copies the fields that only the process can fill in from a.basis.
@@ -125,23 +141,22 @@ func (f *facts) confirms(a *attempt) error {
 	return f.refusal(a.nodes)
 }
 
-// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips the copies in failed.
-func (s *Service) rebuild(ctx context.Context, f *facts, failed []planner.Copy) error {
+// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips what has failed.
+func (s *Service) rebuild(ctx context.Context, f *facts, failed failures) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	order, err := f.rebuildOrder(s.Members.Active(), failed)
+	order, err := f.rebuildOrder(s.Members.All(), failed, func(docs []store.BucketDoc, order rebalancer.Order) error {
+		return s.Planner.CheckRebuildRoom(ctx, docs, order.Rebuild, order.Avoid)
+	})
 	if err != nil {
 		return err
 	}
 	if order.Rebuild == planner.NoRebuild {
 		return s.edit(ctx, func(h *catalog.Healing) {
 			if h.Rebuild != nil && *h.Rebuild == *f.Rebuild {
-				h.EndRebuild(f.At, rebuilt(f.Buckets))
+				h.EndRebuild(f.At, f.rebuildResult())
 			}
 		})
-	}
-	if err := s.Planner.CheckRebuildRoom(ctx, f.Buckets, order.Rebuild, order.Avoid); err != nil {
-		return err
 	}
 	now, err := s.gatherFacts(ctx, time.Now()) // an operator may have intervened meanwhile
 	if err != nil || !now.rebuildDue() {
@@ -149,6 +164,11 @@ func (s *Service) rebuild(ctx context.Context, f *facts, failed []planner.Copy) 
 	}
 	if err := now.rebuildObstacle(); err != nil {
 		return err
+	}
+	for _, doc := range named(now.Buckets, order.Buckets) {
+		if err := now.bucketObstacle(doc); err != nil {
+			return err
+		}
 	}
 	return s.Orchestrator.Start(ctx, s.Orchestrator.NewRun(), order)
 }

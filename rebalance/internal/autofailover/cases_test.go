@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -72,6 +73,8 @@ type stage struct {
 	answer, meanwhile string
 	// rebuilds is how each rebuild ends.
 	rebuilds cluster.Outcome
+	// Every rebalance of the bucket named broken fails, and the one named tight has no room for a rebuild.
+	broken, tight string
 	// blocked are the copies that nodes refuse to build.
 	blocked  []planner.Copy
 	schedule schedule
@@ -180,7 +183,7 @@ func (s *stage) happen(words []string) {
 	case "join":
 		s.join(what, what)
 	case "failover":
-		s.failOver(words[1:])
+		s.failOver(words[1:], func(string) []string { return words[1:] })
 	case "rebalanced":
 		s.Rebuild = nil
 		rebalanceEnded(&s.Healing, &cluster.Report{Outcome: cluster.Outcome(what), Ended: s.At}, len(s.names(node.up)) == len(s.Nodes), false)
@@ -192,6 +195,12 @@ func (s *stage) happen(words []string) {
 			require.NoError(s.t, err)
 			s.blocked = append(s.blocked, planner.Copy{Bucket: "a", VB: uint16(vb), Node: words[1]})
 		}
+	case "broken":
+		s.broken = what
+	case "tight":
+		s.tight = what
+	case "ephemeral":
+		s.Ephemeral = words[1:]
 	case "saving":
 		s.unsaved = what == "fails"
 	case "loading": // about a node, whose return waits for its warm-up
@@ -239,6 +248,10 @@ func (s *stage) set(name, what string) {
 		is.Problem, is.Reason = cluster.NodeFlapping, "it is flapping"
 	case what == "stopping":
 		is.State, is.Problem, is.Stopping = cluster.NodeDown, cluster.NodeRefused, true
+	case what == "exited":
+		is.State, is.Problem, is.Reason, is.Exited = cluster.NodeDown, cluster.NodeRefused, "it has exited", true
+	case what == "b-full":
+		is.Problem, is.Reason, is.FullBuckets = cluster.NodeFull, "b has used up its memory", "b"
 	case what == "agent-dead":
 		is.Problem = cluster.NodeNoAgent
 	case what == "full", what == "disk-fails", what == "disk-hangs":
@@ -277,6 +290,10 @@ func (s *stage) notice(second int) {
 func (s *stage) snapshot() *facts {
 	f := s.facts
 	f.Nodes = slices.Clone(f.Nodes)
+	for _, n := range f.Away {
+		f.FailedOver = append(f.FailedOver, n.Name)
+	}
+	f.classifyFailedOver(f.FailedOver)
 	for i, n := range f.Nodes {
 		f.Nodes[i].Heard = cmp.Or(s.pending[n.Name].Since, s.At)
 	}
@@ -290,19 +307,26 @@ func (s *stage) poll() {
 		s.try(&attempt{nodes: nodes, basis: *f, seen: s.machine.outageSteps(nodes)})
 	}
 	if d := s.machine.decision; d != s.announced && d != nil && d.Refused != "" {
-		s.sayf("not %s: %s", strings.Join(d.Nodes, " "), d.Refused)
+		s.sayf("not %s: %s%s", strings.Join(d.Nodes, " "), d.Refused, s.waiting(d))
 		recordRefusal(&s.Healing, d, s.machine.outageSteps(d.Nodes))
 	} else if d != s.announced && d != nil {
-		s.sayf("fail over %s", strings.Join(d.Nodes, " "))
+		s.sayf("fail over %s%s", strings.Join(d.Nodes, " "), s.waiting(d))
 	}
 	s.announced = s.machine.decision
-	if why := s.refusalOver(); why != "" {
+	if why := s.snapshot().refusalOver(); why != "" {
 		endRefusal(&s.Healing, s.At, why)
 	}
 	s.bringBack()
-	if s.rebuildDue() && s.returns.holdsRebuild(&s.facts) == nil {
+	if s.rebuildDue() && s.returns.holdsRebuild(s.snapshot()) == nil {
 		s.rebuild()
 	}
+}
+
+func (s *stage) waiting(d *cluster.AutoFailoverDecision) string {
+	if len(d.Waiting) == 0 || len(s.Buckets) == 1 {
+		return ""
+	}
+	return "; waiting: " + strings.Join(d.Waiting, " ")
 }
 
 // bringBack does what the process and the orchestrator do about returns.
@@ -314,12 +338,12 @@ func (s *stage) bringBack() {
 		}
 		s.waits[next.Node] = next.Obstacle
 	}
-	if s.returns.start(&s.facts) != "" {
+	if s.returns.start(s.snapshot()) != "" {
 		s.State, s.until = cluster.ChangingMembers, s.At.Add(s.saving)
 	}
 	nodes := s.returns.running
 	switch {
-	case s.returns.abandons(&s.facts):
+	case s.returns.abandons(s.snapshot()):
 		s.sayf("%s gives way", nodes[0])
 		s.State = cluster.Idle
 		s.returns.tried(errPreempted, s.At)
@@ -337,7 +361,7 @@ func (s *stage) bringBack() {
 			s.Healing = doc.Healing
 			s.sayf("add back %s", nodes[0])
 		}
-		s.sayf("rebalance of %s for %s", strings.Join(s.returnOrder(nodes).Buckets, " "), strings.Join(nodes, " "))
+		s.sayf("rebalance of %s for %s", strings.Join(s.returns.buckets, " "), strings.Join(nodes, " "))
 		s.State, s.Returning, s.until = cluster.Rebalancing, true, s.At.Add(s.moving)
 		s.returns.tried(nil, s.At)
 	default:
@@ -346,22 +370,30 @@ func (s *stage) bringBack() {
 }
 
 func (s *stage) endReturn(outcome cluster.Outcome, err error) {
-	if outcome == cluster.Complete {
-		s.Buckets = slices.Clone(s.placed)
-		for i := range s.Buckets {
-			for _, n := range s.Away {
-				s.Buckets[i].Map = vbmap.Failover(s.Buckets[i].Map, n.Name)
-			}
+	report := &cluster.Report{ID: "r", Outcome: outcome, Ended: s.At, Err: err}
+	s.breakIfAsked(report, s.returns.buckets)
+	s.Buckets = slices.Clone(s.Buckets)
+	for i, doc := range s.Buckets {
+		if report.Outcome == cluster.Complete && slices.Contains(s.returns.buckets, doc.Name) {
+			s.Buckets[i].Map = vbmap.Failover(s.placed[i].Map, s.snapshot().FailedOver...)
+			report.Buckets = append(report.Buckets, cluster.BucketReport{Name: doc.Name})
 		}
 	}
-	report := &cluster.Report{ID: "r", Outcome: outcome, Ended: s.At, Err: err}
 	s.State, s.Returning = cluster.Idle, false
-	returnEnded(&s.Healing, &s.returns.basis, report, s.returns.ended(report), true)
-	s.sayf("rebalance: %s; the count is %d", outcome, s.Count)
+	returnEnded(&s.Healing, &s.returns.basis, report, s.returns.ended(report), s.returns.left, len(s.returns.buckets) == len(s.Buckets))
+	s.sayf("rebalance: %s; the count is %d", report.Outcome, s.Count)
+}
+
+// breakIfAsked makes a rebalance fail if it includes the broken bucket.
+func (s *stage) breakIfAsked(report *cluster.Report, buckets []string) {
+	if slices.Contains(buckets, s.broken) {
+		report.Outcome, report.Err = cluster.Failed, &cluster.RebalanceError{Bucket: s.broken, Err: errors.New("broken")}
+	}
 }
 
 func (s *stage) try(a *attempt) {
-	err := s.check(a.nodes)
+	p := a.basis.plan(a.nodes, map[string]error{"a": s.check(a.nodes)})
+	err := p.refusal()
 	if err == nil && s.Settings.Mode == cluster.AutoFailoverOn {
 		if s.meanwhile != "" {
 			s.happen(strings.Fields(s.meanwhile))
@@ -373,14 +405,12 @@ func (s *stage) try(a *attempt) {
 		if err == nil && s.Returning {
 			s.endReturn(cluster.Stopped, &cluster.StoppedByFailover{})
 		}
-		if err == nil && len(a.seen) > 0 {
-			recordFailover(&s.Healing, a.nodes, a.seen, &s.facts)
-		}
 		if err == nil {
-			s.failOver(a.nodes)
+			recordFailover(&s.Healing, p, a.seen, s.snapshot())
+			s.failOver(p.nodes, func(bucket string) []string { return p.scope[bucket].Nodes })
 		}
 	}
-	s.machine.answered(a.nodes, err, s.At)
+	s.machine.answered(a.nodes, p, err, s.At)
 }
 
 // check fakes the answers of the nodes.
@@ -396,27 +426,37 @@ func (s *stage) check(nodes []string) error {
 	return map[string]error{"half-built": loss(cluster.Unwatched, false), "stale": loss(origin, false), "conflict": &cluster.Conflict{}}[s.answer]
 }
 
-func (s *stage) failOver(nodes []string) {
+func (s *stage) failOver(nodes []string, leaving func(bucket string) []string) {
 	for _, n := range s.Nodes {
 		if slices.Contains(nodes, n.Name) {
 			s.Away = append(s.Away, n)
 		}
 	}
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(n node) bool { return slices.Contains(nodes, n.Name) })
-	s.State, s.Unfinished, s.Buckets = cluster.Idle, nil, slices.Clone(s.Buckets)
+	s.State, s.Buckets = cluster.Idle, slices.Clone(s.Buckets)
 	if s.answer == "survivor-dies" {
-		s.Unfinished, s.answer = nodes, ""
+		s.answer = ""
 		s.set("n1", "refused")
 		return
 	}
-	for i := range s.Buckets {
-		s.Buckets[i].Map = vbmap.Failover(s.Buckets[i].Map, nodes...)
+	for i, doc := range s.Buckets {
+		s.Buckets[i].Map = vbmap.Failover(doc.Map, leaving(doc.Name)...)
+		for _, chain := range s.Buckets[i].Map {
+			if slices.Contains(s.Ephemeral, doc.Name) && chain.Active() == vbmap.Undefined {
+				chain[0], s.Losses = "n1", map[string][]cluster.PossibleLoss{doc.Name: {{Since: cluster.Unwatched, Found: s.At}}}
+			}
+		}
 	}
 }
 
 func (s *stage) rebuild() {
-	order, err := s.rebuildOrder(s.members, s.schedule.failed)
-	switch err = cmp.Or(s.rebuildObstacle(), err); {
+	order, err := s.snapshot().rebuildOrder(s.members, s.schedule.failed, func(docs []store.BucketDoc, _ rebalancer.Order) error {
+		if slices.Contains(namesOf(docs), s.tight) {
+			return errors.New("no room for " + s.tight)
+		}
+		return nil
+	})
+	switch err = cmp.Or(s.snapshot().rebuildObstacle(), err); {
 	case errors.Is(err, errOnlyFailedLeft):
 		s.sayf("%v", err)
 		retryLater(&s.Healing, s.At, s.schedule.exhausted())
@@ -428,12 +468,16 @@ func (s *stage) rebuild() {
 		}
 		return
 	case order.Rebuild == planner.NoRebuild:
-		s.sayf("%s; the count is %d", rebuilt(s.Buckets), s.Count)
-		s.EndRebuild(s.At, rebuilt(s.Buckets))
+		s.sayf("%s; the count is %d", s.snapshot().rebuildResult(), s.Count)
+		s.EndRebuild(s.At, s.snapshot().rebuildResult())
 		return
 	}
 	report := &cluster.Report{ID: "r", Who: automaticOrigin, Outcome: s.rebuilds, Ended: s.At, Err: errors.New("no luck")}
+	s.breakIfAsked(report, order.Buckets)
 	for i, doc := range s.Buckets {
+		if !slices.Contains(order.Buckets, doc.Name) {
+			continue
+		}
 		filled := planner.Fill(doc, s.members, order.Rebuild, order.Avoid)
 		for _, c := range s.blocked {
 			if c.Bucket == doc.Name && filled[c.VB].Contains(c.Node) && !doc.Map[c.VB].Contains(c.Node) {
@@ -448,7 +492,7 @@ func (s *stage) rebuild() {
 	}
 	purpose := []string{planner.RebuildDurable: "durable writes", planner.RebuildAll: "the rest"}[order.Rebuild]
 	s.sayf("rebuild of %s for %s: %s", strings.Join(order.Buckets, " "), purpose, report.Outcome)
-	rebalanceEnded(&s.Healing, report, true, s.schedule.ended(report))
+	rebalanceEnded(&s.Healing, report, true, s.schedule.ended(report, len(s.Buckets)))
 }
 
 // printIncidents adds the incidents to the output.

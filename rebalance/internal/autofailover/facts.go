@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // gatherFacts takes a snapshot of the cluster without querying any node. It leaves Witnesses and BadDisk unset.
@@ -25,7 +26,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 		State: view.State, Rebuilding: rebuilding(view), Returning: view.Running != nil && view.Running.Origin.Who == addBackOrigin,
 		Retrying: view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
 	}
-	var failedOver []string
+	var automatic []string
 	for _, m := range doc.Members {
 		peer, _ := s.Agents.Peer(m.Name)
 		n := node{Node: s.Health.Node(m.Name), Heard: s.Health.LastHeard(m.Name), HasAgent: m.Agent != "", Connected: peer.State == remote.Connected}
@@ -33,24 +34,29 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 			f.Nodes = append(f.Nodes, n)
 			continue
 		}
+		f.FailedOver = append(f.FailedOver, m.Name)
 		if f.Expects(m.Name) {
 			n.Loading = s.Warmups.Of(m.Name) != ""
 			f.Away = append(f.Away, n)
 		}
-		if slices.ContainsFunc(f.Incidents, func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }) {
-			failedOver = append(failedOver, m.Name)
+		names := func(i cluster.Incident) bool { return i.Refused == "" && slices.Contains(i.Nodes, m.Name) }
+		if f.Expects(m.Name) || slices.ContainsFunc(f.Incidents, names) {
+			automatic = append(automatic, m.Name)
 		}
 	}
 	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	if f.Settings.Mode == cluster.AutoFailoverOff || healthy && len(failedOver) == 0 && f.Rebuild == nil && len(f.Returns) == 0 {
+	if f.Settings.Mode == cluster.AutoFailoverOff || healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns) == 0 {
 		return f, nil
 	}
 	var err error
 	if f.Buckets, err = s.Buckets.List(ctx); err != nil {
 		return nil, err
 	}
-	if f.Settings.Mode == cluster.AutoFailoverOn && f.State != cluster.FailingOver && len(failedOver) > 0 {
-		f.Unfinished = catalog.InMaps(f.Buckets, lists.Union(failedOver))
+	f.classifyFailedOver(automatic)
+	if slices.ContainsFunc(slices.Concat(f.Nodes, f.Away), func(n node) bool { return n.Exited }) {
+		if f.Ephemeral, err = s.ephemeral(ctx, f.Buckets); err != nil {
+			return nil, err
+		}
 	}
 	for _, doc := range f.Buckets {
 		if err := s.Guard.Problem(nodes.Change, doc.Name, ""); err != nil && f.Held == nil {
@@ -61,6 +67,44 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 		err = s.findDamage(ctx, f, view)
 	}
 	return f, err
+}
+
+// classifyFailedOver finds out which of the nodes that were failed over automatically still have
+// copies. It sets f.Unfinished, and moves the nodes that a bucket waits for from f.Away to f.Nodes.
+func (f *facts) classifyFailedOver(automatic []string) {
+	if len(automatic) == 0 {
+		return
+	}
+	var awaited []string
+	for _, doc := range f.Buckets {
+		spared := f.AwaitedBy(doc, automatic)
+		awaited = append(awaited, spared...)
+		if f.Settings.Mode == cluster.AutoFailoverOn && f.State != cluster.FailingOver {
+			f.Unfinished = lists.Union(f.Unfinished, lists.Intersect(lists.Exclude(automatic, spared...), doc.Map.Nodes()))
+		}
+	}
+	var away []node
+	for _, n := range f.Away {
+		if slices.Contains(awaited, n.Name) {
+			f.Nodes = append(f.Nodes, n)
+		} else {
+			away = append(away, n)
+		}
+	}
+	f.Away = away
+}
+
+func (s *Service) ephemeral(ctx context.Context, docs []store.BucketDoc) (names []string, err error) {
+	for _, doc := range docs {
+		config, err := s.Janitor.Creator.Config(ctx, doc.Name)
+		if catalog.IgnoreNotFound(err) != nil {
+			return nil, err
+		}
+		if config.Kind == cluster.Ephemeral {
+			names = append(names, doc.Name)
+		}
+	}
+	return names, nil
 }
 
 // findDamage sets f.Conflicts and f.Losses.

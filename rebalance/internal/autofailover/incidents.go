@@ -2,6 +2,7 @@ package autofailover
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -10,7 +11,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
-	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 func count(n int, noun string) string {
@@ -39,7 +39,7 @@ func describeOutage(n node) string {
 // outageSteps returns an incident step for each of the nodes, dated when the node went down.
 func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	for _, n := range m.last.Nodes {
-		if at := n.Since; slices.Contains(nodes, n.Name) {
+		if at := n.Since; slices.Contains(nodes, n.Name) && n.suspect() {
 			if n.BadDisk {
 				at = m.since[n.Name]
 			}
@@ -117,6 +117,8 @@ func (f *facts) refusalOver() string {
 	switch members := lists.Intersect(nodes, f.names(func(node) bool { return true })); {
 	case f.Settings.Mode != cluster.AutoFailoverOn:
 		return "automatic failover was turned off"
+	case len(members) == 0 && slices.ContainsFunc(nodes, f.Expects):
+		return "no bucket waits for " + advice.And(nodes) + " any more"
 	case len(members) == 0:
 		return "an operator has failed over " + advice.And(nodes)
 	case len(lists.Exclude(members, f.names(node.up)...)) == 0:
@@ -126,14 +128,33 @@ func (f *facts) refusalOver() string {
 }
 
 // recordFailover records and counts a failover that is about to begin, and schedules the rebuild.
-func recordFailover(h *catalog.Healing, nodes []string, seen []cluster.IncidentStep, f *facts) {
+// It does nothing if the failover only completes an earlier one.
+func recordFailover(h *catalog.Healing, p plan, seen []cluster.IncidentStep, f *facts) {
+	nodes, rest := lists.Exclude(p.nodes, f.FailedOver...), ""
+	for _, doc := range f.Buckets {
+		part := p.scope[doc.Name]
+		nodes = lists.Union(nodes, lists.Intersect(f.AwaitedBy(doc, f.FailedOver), part.Nodes))
+		if part.Emptied {
+			rest = ", or is ephemeral and has lost its copy when the engine exited"
+		}
+	}
+	if len(nodes) == 0 {
+		return
+	}
 	i := incidentOf(h, nodes, seen)
 	h.Incidents[i].Refused, h.Incidents[i].ToDo = "", ""
-	expectReturns(h, nodes, f)
+	expectReturns(h, nodes, p, f)
 	h.Rebuild = &catalog.PendingRebuild{Since: f.At.UTC().Round(0)}
-	h.AddStep(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync. The count is now %d, and the limit is %s",
-		advice.And(nodes), h.Count, count(f.Settings.MaxNodes, "automatic failover")))
+	subject := advice.And(nodes)
+	if len(p.waiting) > 0 && len(p.scope) > 0 {
+		subject += " only in " + advice.Buckets(slices.Sorted(maps.Keys(p.scope)))
+	}
+	h.AddStep(i, f.At, fmt.Sprintf("the manager decided to fail over %s: every vbucket has another copy that is in sync%s. "+
+		"The count is now %d, and the limit is %s", subject, rest, h.Count, count(f.Settings.MaxNodes, "automatic failover")))
 	for _, name := range lists.Intersect(nodes, h.Leaving.Nodes) {
+		if len(catalog.InChains(named(f.Buckets, p.waiting.names()), []string{name})) > 0 {
+			continue // the node has to return before its removal can be finished
+		}
 		h.EndReturn(name)
 		h.AddStep(i, f.At, fmt.Sprintf("%s will not be added back automatically, because rebalance %s was taking it out", name, h.Leaving.Rebalance))
 	}
@@ -166,10 +187,13 @@ func outcome(r *cluster.FailoverReport) string {
 	return strings.Join(sentences, ". ")
 }
 
-// rebuilt describes the result of a finished rebuild.
-func rebuilt(docs []store.BucketDoc) string {
-	short := 0
-	for _, doc := range docs {
+// rebuildResult describes the result of a finished rebuild.
+func (f *facts) rebuildResult() string {
+	short, waiting := 0, []string{}
+	for _, doc := range f.Buckets {
+		if len(lists.Exclude(f.AwaitedBy(doc, f.FailedOver), f.names(node.up)...)) > 0 {
+			waiting = append(waiting, doc.Name)
+		}
 		for _, chain := range doc.Map {
 			if len(chain.Members()) < len(chain) {
 				short++
@@ -178,6 +202,9 @@ func rebuilt(docs []store.BucketDoc) string {
 	}
 	if short > 0 {
 		return "too few nodes are left for the replicas of " + count(short, "vbucket")
+	}
+	if len(waiting) > 0 {
+		return "all vbuckets have their replicas again, except in " + advice.Buckets(waiting)
 	}
 	return "all vbuckets have their replicas again"
 }
@@ -197,6 +224,9 @@ func incidents(doc *catalog.ClusterDocument, returns []cluster.Return) []cluster
 	}
 	all, counted := []cluster.Incident{}, doc.Healing.Count > 0 && len(returns)+len(leaving) == 0
 	for _, incident := range slices.Backward(doc.Healing.Incidents) {
+		if incident.ToDo != "" && len(lists.Intersect(incident.Nodes, failedOver)) > 0 { // buckets are waiting, so a rebalance would be refused
+			failedOver, counted = lists.Exclude(failedOver, incident.Nodes...), false
+		}
 		if incident.Refused == "" {
 			if nodes := lists.Intersect(incident.Nodes, failedOver); len(nodes) > 0 || counted {
 				if incident.ToDo = advice.Healed(nodes).String(); len(leaving) > 0 {

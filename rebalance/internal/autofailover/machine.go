@@ -2,6 +2,7 @@ package autofailover
 
 import (
 	"cmp"
+	"errors"
 	"reflect"
 	"slices"
 	"strings"
@@ -34,7 +35,7 @@ type machine struct {
 	began time.Time
 	// since is when each suspect node last worked.
 	since map[string]time.Time
-	// down are the nodes that are confirmed down and hold copies, and changed is when that set last changed.
+	// down are the active members that are confirmed down and hold copies, and changed is when that set last changed.
 	down    []string
 	changed time.Time
 	// returned is the last time that a node came back after its failover had become due.
@@ -69,21 +70,25 @@ func (m *machine) observe(f *facts) (check []string) {
 	m.follow(f)
 	nodes := m.due()
 	if nodes == nil && !f.majority() { // there may be no witness left to confirm that they are down
-		nodes = f.names(func(n node) bool { return n.suspect() && !f.At.Before(m.deadline(n.Name)) })
+		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
 		nodes = f.Unfinished
 	}
+	onlyWaiting := len(nodes) == 0
+	nodes = lists.Union(lists.Keep(lists.Intersect(f.names(node.down), f.FailedOver), m.isOverdue), nodes)
 	switch {
 	case m.checking:
 		return nil
 	case len(nodes) == 0:
 		m.checked, m.decision = nil, nil
 		return nil
+	case onlyWaiting && f.busy() != nil && m.decision != nil: // "busy" would hide why the buckets wait
+		return nil
 	}
 	if err := cmp.Or(f.refusal(nodes), f.busy()); err != nil {
 		m.checked, m.cutOff = nil, kindOf(err) == cluster.RefusedNoMajority
-		m.decide(nodes, err)
+		m.decide(plan{nodes: nodes}, err)
 		return nil
 	}
 	switch {
@@ -121,7 +126,7 @@ func (m *machine) follow(f *facts) {
 			since[n.Name] = f.At
 		}
 	}
-	down := f.names(node.down)
+	down := lists.Exclude(f.names(node.down), f.FailedOver...)
 	if len(down) > 0 {
 		// Nothing is gained by failing over a node without copies, unless it is being added back: it may have joined a bucket, and would block the rebuild.
 		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBack()))
@@ -145,6 +150,8 @@ func (m *machine) deadline(name string) time.Time {
 	}
 	return m.since[name].Add(after)
 }
+
+func (m *machine) isOverdue(name string) bool { return !m.last.At.Before(m.deadline(name)) }
 
 func latest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
 
@@ -194,7 +201,7 @@ func (m *machine) due() (nodes []string) {
 		return nil
 	}
 	for _, name := range m.down {
-		if !m.last.At.Before(m.dueAt()) && !m.last.At.Before(m.deadline(name)) {
+		if !m.last.At.Before(m.dueAt()) && m.isOverdue(name) {
 			nodes = append(nodes, name)
 		}
 	}
@@ -213,22 +220,28 @@ func (m *machine) wait() time.Duration {
 }
 
 // answered records the result of a check, including the failover if the mode is "on". It ignores a check that began before a timer reset.
-func (m *machine) answered(nodes []string, err error, now time.Time) {
+func (m *machine) answered(nodes []string, p plan, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {
 		m.next, m.pause = now.Add(m.pause), min(2*m.pause, maxCheckInterval)
-		m.decide(nodes, err)
+		if err != nil {
+			p = plan{nodes: nodes}
+		}
+		m.decide(p, err)
 	}
 }
 
 // decide records a decision. A repeated decision is left unchanged, so that it is announced only once.
-func (m *machine) decide(nodes []string, err error) {
-	kind, reason := kindOf(err), ""
-	if d := m.decision; d != nil && d.Refused == kind && slices.Equal(d.Nodes, nodes) {
+func (m *machine) decide(p plan, err error) {
+	if waiting, found := errors.AsType[waitingBuckets](err); found {
+		p.waiting = waiting
+	}
+	next := cluster.AutoFailoverDecision{Nodes: p.nodes, Refused: kindOf(err), Waiting: p.waiting.names(), At: m.last.At}
+	if d := m.decision; d != nil && d.Refused == next.Refused && slices.Equal(d.Nodes, next.Nodes) && slices.Equal(d.Waiting, next.Waiting) {
 		return
 	}
 	if err != nil {
-		reason = strings.TrimPrefix(err.Error(), "rebalance: ")
+		next.Reason = strings.TrimPrefix(err.Error(), "rebalance: ")
 	}
-	m.decision = &cluster.AutoFailoverDecision{Nodes: nodes, Refused: kind, Reason: reason, At: m.last.At}
+	m.decision = &next
 }

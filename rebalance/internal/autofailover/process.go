@@ -43,10 +43,11 @@ type (
 		probe     *probe
 		witnesses []string
 	}
-	// decided means that the failover of nodes is starting, and tried that an attempt has ended.
-	decided struct{ nodes []string }
+	// decided means that a failover is starting, and tried that an attempt has ended.
+	decided struct{ plan plan }
 	tried   struct {
 		nodes []string
+		plan  plan
 		err   error
 	}
 	rebuildTried struct{ err error }
@@ -87,12 +88,12 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			p.poll(c, now)
 		}
 	case decided:
-		p.machine.decide(m.nodes, nil)
+		p.machine.decide(m.plan, nil)
 	case tried:
 		if errors.Is(m.err, errRecovered) {
 			p.machine.checking = false
 		} else {
-			p.machine.answered(m.nodes, m.err, now)
+			p.machine.answered(m.nodes, m.plan, m.err, now)
 		}
 		if m.err == nil {
 			p.announce(c) // announce it now, because the next snapshot clears the decision
@@ -175,7 +176,7 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 	case rebuildBlocked:
 		p.setObstacle(f.rebuildObstacle())
 	case startRebuild:
-		failed := slices.Clone(p.schedule.failed)
+		failed := p.schedule.failed
 		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f, failed)} })
 	}
 }
@@ -183,10 +184,13 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 func (p *process) begin(c *actors.Context, f *facts, nodes []string) {
 	self := c.Self()
 	a := &attempt{
-		nodes: nodes, basis: *f, seen: p.machine.outageSteps(nodes), decided: func() { self.Send(decided{nodes}) },
+		nodes: nodes, basis: *f, seen: p.machine.outageSteps(nodes), decided: func(p plan) { self.Send(decided{p}) },
 		dryRunFirst: f.State != cluster.Idle || f.Retrying || p.machine.decision != nil,
 	}
-	c.Go(func(ctx context.Context) any { return tried{nodes, p.try(ctx, a)} })
+	c.Go(func(ctx context.Context) any {
+		result, err := p.try(ctx, a)
+		return tried{nodes, result, err}
+	})
 }
 
 // beginReturn adds a node back if that is due.
@@ -195,8 +199,10 @@ func (p *process) beginReturn(c *actors.Context, f *facts) {
 	if name == "" {
 		return
 	}
-	nodes, healthySince := p.returns.running, p.returns.nodes[name].healthySince
-	p.abandon = workercmd.Go(c, func(ctx context.Context) any { return returnTried{name, p.bringBack(ctx, f, nodes, healthySince)} })
+	nodes, buckets, healthySince := p.returns.running, p.returns.buckets, p.returns.nodes[name].healthySince
+	p.abandon = workercmd.Go(c, func(ctx context.Context) any {
+		return returnTried{name, p.bringBack(ctx, f, nodes, buckets, healthySince)}
+	})
 }
 
 // announce logs and publishes the decision if it is new, and records a refusal as an incident.
@@ -246,12 +252,12 @@ func (p *process) handleEvent(c *actors.Context, event cluster.Event) {
 		docs, err := p.Buckets.List(c.Ctx())
 		allBuckets := err == nil && len(e.Report.Buckets) >= len(docs)
 		if e.Report.Who == addBackOrigin {
-			nodes, basis := p.returns.ended(&e.Report), p.returns.basis
-			p.record(c, func(h *catalog.Healing) { returnEnded(h, &basis, &e.Report, nodes, allBuckets) })
+			nodes, basis, left := p.returns.ended(&e.Report), p.returns.basis, p.returns.left
+			p.record(c, func(h *catalog.Healing) { returnEnded(h, &basis, &e.Report, nodes, left, allBuckets) })
 			return
 		}
 		allHealthy := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
-		continues := p.schedule.ended(&e.Report)
+		continues := p.schedule.ended(&e.Report, len(docs))
 		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allHealthy, continues) })
 	}
 }

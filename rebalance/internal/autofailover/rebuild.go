@@ -1,6 +1,7 @@
 package autofailover
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -38,52 +40,152 @@ func (f *facts) rebuildDue() bool {
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 
-// unhealthy returns the nodes that buckets need, and that are not up or whose agents don't answer.
-func (f *facts) unhealthy() []string {
+// unhealthy returns the nodes that some buckets need, and that are not up or whose agents don't answer.
+func (f *facts) unhealthy(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
-		needed := slices.ContainsFunc(f.Buckets, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
-		return needed && (!n.up() || !n.Connected)
+		return (!n.up() || !n.Connected) && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 	})
 }
 
-// rebuildObstacle returns why a rebuild has to wait, or nil. Adding load to an unhealthy cluster could bring down more nodes.
+// unfinished returns the nodes whose failover is incomplete in a bucket.
+func (f *facts) unfinished(doc store.BucketDoc) []string {
+	return lists.Intersect(lists.Exclude(f.Unfinished, f.AwaitedBy(doc, f.FailedOver)...), doc.Map.Nodes())
+}
+
+// bucketObstacle returns why no vbucket of a bucket can be moved now, or nil.
+func (f *facts) bucketObstacle(doc store.BucketDoc) error {
+	if unhealthy := f.unhealthy(doc); len(unhealthy) > 0 {
+		return fmt.Errorf("not all remaining nodes are up: %s", strings.Join(unhealthy, ", "))
+	}
+	if unfinished := f.unfinished(doc); len(unfinished) > 0 {
+		return fmt.Errorf("the failover of %s is not complete", strings.Join(unfinished, ", "))
+	}
+	return nil
+}
+
+// unobstructed returns the buckets without an obstacle. If all have one, it returns the first obstacle.
+func unobstructed(docs []store.BucketDoc, obstacle func(store.BucketDoc) error) ([]store.BucketDoc, error) {
+	free := slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return obstacle(doc) != nil })
+	if len(free) == 0 && len(docs) > 0 {
+		return nil, obstacle(docs[0])
+	}
+	return free, nil
+}
+
+// named and except return the buckets that are among some names, and those that are not.
+func named(docs []store.BucketDoc, names []string) []store.BucketDoc {
+	return slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return !slices.Contains(names, doc.Name) })
+}
+
+func except(docs []store.BucketDoc, names []string) []store.BucketDoc {
+	return slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return slices.Contains(names, doc.Name) })
+}
+
+// rebuildObstacle returns why the rebuild of all buckets has to wait, or nil.
 func (f *facts) rebuildObstacle() error {
-	switch unhealthy := f.unhealthy(); {
+	switch _, err := unobstructed(f.Buckets, f.bucketObstacle); {
 	case f.Maintenance:
 		return errors.New("a maintenance window is open")
 	case f.Held != nil:
 		return f.Held
-	case len(unhealthy) > 0:
-		return fmt.Errorf("not all remaining nodes are up: %s", strings.Join(unhealthy, ", "))
-	case len(f.Unfinished) > 0:
-		return fmt.Errorf("the failover of %s is not complete", strings.Join(f.Unfinished, ", "))
+	case err != nil:
+		return err
 	case f.State != cluster.Idle:
 		return fmt.Errorf("the manager is busy: %s", f.State)
 	}
 	return nil
 }
 
-// errOnlyFailedLeft means that every replica that is still missing has already failed to build.
+// errOnlyFailedLeft means that every replica that can be built now has already failed to build.
 var errOnlyFailedLeft = errors.New("only replicas that have failed are left to build")
 
-// rebuildOrder returns the next part of the rebuild, which leaves out full nodes and the copies that have failed. Its Rebuild is
-// [planner.NoRebuild] if the rebuild is done.
-func (f *facts) rebuildOrder(members []cluster.Node, failed []planner.Copy) (rebalancer.Order, error) {
-	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull || n.Problem == cluster.NodeDiskFailing })
-	order := rebalancer.Order{Request: cluster.Request{Who: automaticOrigin, Reason: "to rebuild the replicas"}, Avoid: planner.Avoid{Nodes: full, Copies: failed}}
-	order.Avoid.Leaving = f.Leaving.Emptying()
-	possible := func(avoid planner.Avoid) bool {
-		which, _ := planner.NextRebuild(f.Buckets, members, avoid)
+// failures are the copies and the whole buckets that a rebuild has failed to build.
+type failures struct {
+	copies  []planner.Copy
+	buckets []string
+}
+
+// roomCheck returns why the nodes have no room to rebuild some buckets together, or nil.
+type roomCheck func(docs []store.BucketDoc, order rebalancer.Order) error
+
+// rebuildOrder returns the next part of the rebuild. It leaves out full nodes, whatever has failed,
+// and buckets that are obstructed or don't fit. If nothing else is left, the error says why. The
+// order's Rebuild is [planner.NoRebuild] if the rebuild is done.
+func (f *facts) rebuildOrder(members []cluster.Node, failed failures, checkRoom roomCheck) (rebalancer.Order, error) {
+	full := map[string][]string{}
+	for _, doc := range f.Buckets {
+		full[doc.Name] = f.names(func(n node) bool { return n.IsFullFor(doc.Name) || n.Problem == cluster.NodeDiskFailing })
+	}
+	order := rebalancer.Order{
+		Request: cluster.Request{Who: automaticOrigin, Reason: "to rebuild the replicas"},
+		Avoid:   planner.Avoid{Nodes: full, Copies: failed.copies, Leaving: f.Leaving.Emptying()},
+	}
+	docs, obstacle := unobstructed(f.Buckets, f.bucketObstacle)
+	for {
+		if order.Rebuild, order.Buckets = planner.NextRebuild(except(docs, failed.buckets), members, order.Avoid); order.Buckets == nil {
+			break
+		}
+		fitting, err := withRoom(named(docs, order.Buckets), order, checkRoom)
+		if err == nil {
+			return fitting, nil
+		}
+		docs, obstacle = except(docs, order.Buckets), cmp.Or(obstacle, err)
+	}
+	canBuild := func(avoid planner.Avoid, docs ...store.BucketDoc) bool {
+		which, _ := planner.NextRebuild(docs, members, avoid)
 		return which != planner.NoRebuild
 	}
-	switch order.Rebuild, order.Buckets = planner.NextRebuild(f.Buckets, members, order.Avoid); {
-	case order.Rebuild != planner.NoRebuild:
-	case possible(planner.Avoid{Nodes: full}):
+	if canBuild(planner.Avoid{Nodes: full}, docs...) {
 		return order, errOnlyFailedLeft
-	case possible(planner.Avoid{}):
-		return order, fmt.Errorf("the missing replicas can only go to nodes that are full or have a failing disk: %s", strings.Join(full, ", "))
 	}
-	return order, nil
+	for _, doc := range f.Buckets {
+		if obstacle == nil && (canBuild(planner.Avoid{}, doc) || len(f.unfinished(doc)) > 0) {
+			obstacle = cmp.Or(f.bucketObstacle(doc), fmt.Errorf(
+				"the missing replicas can only go to nodes that are full or have a failing disk: %s", strings.Join(full[doc.Name], ", ")))
+		}
+	}
+	return order, obstacle
+}
+
+// withRoom returns an order as it is if all its buckets fit, or else reduces it to one that does.
+// The buckets share the disks, so the others are checked again after that one.
+func withRoom(docs []store.BucketDoc, order rebalancer.Order, checkRoom roomCheck) (rebalancer.Order, error) {
+	err := checkRoom(docs, order)
+	if err == nil || len(docs) == 1 {
+		return order, err
+	}
+	for i, doc := range docs {
+		if checkRoom(docs[i:i+1], order) == nil {
+			order.Buckets = []string{doc.Name}
+			return order, nil
+		}
+	}
+	return order, err
+}
+
+// failedBucket returns the bucket in which work has failed, or "" if other buckets would fare no better.
+func failedBucket(err error) string {
+	if short, ok := errors.AsType[*cluster.NoRoomError](err); ok {
+		return short.Short[0].Bucket
+	}
+	if down, ok := errors.AsType[*cluster.NodeDownError](err); ok && down.Problem != cluster.NodeFull {
+		return ""
+	}
+	if failed, ok := errors.AsType[*cluster.RebalanceError](err); ok {
+		return failed.Bucket
+	}
+	if failed, ok := errors.AsType[*bucketError](err); ok {
+		return failed.bucket
+	}
+	return ""
+}
+
+// hasYielded reports whether a rebalance has only ended to make way for something else: the next
+// manager, a failover, or the admission of a restarted node that other buckets were waiting for.
+func hasYielded(r *cluster.Report) bool {
+	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
+	return r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
+		ok && slices.Contains(r.Nodes.Failed, restarted.Node)
 }
 
 // failedCopy returns the new copy that a rebuild has failed to build, unless a whole node is to blame.
@@ -117,7 +219,7 @@ func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues
 			h.Count = 0
 			h.AddFailoverStep(r.Ended, "a rebalance is complete, which has reset the count")
 		}
-	case h.Rebuild == nil, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebuild will be restarted
+	case h.Rebuild == nil, hasYielded(r): // the rebuild will be restarted
 	case r.Outcome == cluster.Complete: // the next step finds out whether there is more to build
 		h.AddFailoverStep(r.Ended, fmt.Sprintf("rebalance %s has built replicas for %s", r.ID, count(r.Moves, "vbucket")))
 	case r.Outcome != cluster.Failed:

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -29,8 +30,13 @@ type returnMachine struct {
 	// running are the nodes of the attempt or rebalance that is under way, if any. preparing means that the attempt has no result yet.
 	running   []string
 	preparing bool
-	// basis is the stored state at the start of that attempt.
-	basis catalog.Healing
+	// basis is the stored state at the start of that attempt, and unhealthy the nodes that were
+	// unhealthy then.
+	basis     catalog.Healing
+	unhealthy []string
+	// buckets are those of the attempt. left has, by node, the buckets that it has to rejoin later.
+	buckets []string
+	left    map[string][]string
 	// statuses has the status of each pending return.
 	statuses []cluster.Return
 }
@@ -43,10 +49,15 @@ type returning struct {
 	failures int
 	cause    error
 	retry    time.Time
+	// postponed are the buckets in which an attempt has failed. They come after all others.
+	postponed []string
 }
 
-// healthy reports whether a node is fit to take data: it is neither down, full nor flapping.
-func (n node) healthy() bool { return n.up() && n.Problem == "" && n.Connected }
+// healthy reports whether a node is fit to take data: it is neither down, full nor flapping. A lack
+// of memory only concerns its bucket.
+func (n node) healthy() bool {
+	return n.up() && n.Connected && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
+}
 
 // addsBack reports whether nodes are added back automatically.
 func addsBack(s cluster.AutoFailoverSettings) bool {
@@ -111,15 +122,47 @@ func (m *returnMachine) start(f *facts) string {
 		// Include the other nodes that have been added back, or the rebalance would be refused because of their diverged copies.
 		others := lists.Intersect(f.addedBack(), f.names(node.healthy))
 		m.running, m.preparing, m.basis = lists.Union([]string{next.Node}, others), true, f.Healing
+		m.unhealthy = f.unhealthy(f.Buckets...)
+		m.chooseBuckets(f)
 		m.statuses[i] = cluster.Return{Node: next.Node, Running: true}
 		return next.Node
 	}
 	return ""
 }
 
+// chooseBuckets chooses the buckets of an attempt. Those that have waited for the node come last: they
+// only need a rebalance if replicas were promoted when it restarted.
+func (m *returnMachine) chooseBuckets(f *facts) {
+	p, r := f.Return(m.running[0]), m.nodes[m.running[0]]
+	free := slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return f.rejoinObstacle(p, doc) != nil })
+	if len(except(except(free, p.Without), r.postponed)) == 0 {
+		r.postponed = lists.Intersect(r.postponed, p.Without)
+	}
+	free = except(free, r.postponed)
+	m.buckets = namesOf(except(free, p.Without))
+	for _, doc := range named(free, p.Without) {
+		if catalog.Needs(doc, p.Node) {
+			m.buckets = append(m.buckets, doc.Name)
+		}
+	}
+	m.left = map[string][]string{}
+	order := f.returnOrder(m.running, m.buckets)
+	for _, name := range m.running {
+		pending := namesOf(except(f.Buckets, f.Return(name).Without))
+		m.left[name] = lists.Keep(pending, func(bucket string) bool { return !slices.Contains(order.Returning[bucket], name) })
+	}
+}
+
+func namesOf(docs []store.BucketDoc) (names []string) {
+	for _, doc := range docs {
+		names = append(names, doc.Name)
+	}
+	return names
+}
+
 // abandons reports whether to cancel the running attempt, which blocks failovers and the janitor while it saves diverged changes.
 func (m *returnMachine) abandons(f *facts) bool {
-	return m.preparing && (f.Maintenance || len(f.unhealthy()) > 0)
+	return m.preparing && (f.Maintenance || len(lists.Exclude(f.unhealthy(f.Buckets...), m.unhealthy...)) > 0)
 }
 
 // errPreempted ends an attempt without counting it as a failure: something more urgent has come up, or an operator has intervened.
@@ -138,17 +181,27 @@ func (m *returnMachine) tried(err error, now time.Time) {
 // ended records the end of the add-back rebalance, and returns the nodes that it was for.
 func (m *returnMachine) ended(r *cluster.Report) (nodes []string) {
 	nodes = m.running
-	if r.Outcome == cluster.Failed {
+	if r.Outcome == cluster.Failed && !hasYielded(r) {
 		m.failed(r.Err, r.Ended)
 	}
 	m.running = nil
 	return nodes
 }
 
-// failed schedules a retry for the nodes of the attempt, with the same backoff as a rebuild.
+// failed schedules a retry for the nodes of the attempt, with the same backoff as a rebuild. If one
+// bucket is to blame, the others go on at once.
 func (m *returnMachine) failed(err error, now time.Time) {
+	bucket := failedBucket(err)
 	for _, name := range m.running {
-		if r := m.nodes[name]; r != nil {
+		r := m.nodes[name]
+		if r == nil {
+			continue
+		}
+		isNew := slices.Contains(m.buckets, bucket) && !slices.Contains(r.postponed, bucket)
+		if isNew {
+			r.postponed = append(r.postponed, bucket)
+		}
+		if !isNew || len(lists.Exclude(m.buckets, lists.Union(r.postponed, m.basis.Return(name).Without)...)) == 0 {
 			r.cause, r.retry = err, now.Add(firstRetry<<min(r.failures, retryDoublings))
 			r.failures++
 		}
@@ -181,33 +234,47 @@ func (f *facts) member(name string) node {
 
 // addedBack returns the nodes that were added back automatically, but not rebalanced in yet. They still count towards max_nodes.
 func (f *facts) addedBack() []string {
-	return f.names(func(n node) bool { return f.Expects(n.Name) })
+	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
 
-// damage returns why a node's return needs an operator, or nil.
+// damage returns why a node needs an operator for all buckets that it has yet to rejoin, or nil.
 func (f *facts) damage(p catalog.PendingReturn) error {
-	// Once the node has been added back, ignore losses of changes made after its failover: its old copies can't have those changes.
-	addedBack := slices.Contains(f.addedBack(), p.Node)
-	mayHave := func(loss cluster.PossibleLoss) bool {
-		return p.Precedes(loss.Found) && (!addedBack || !loss.Since.After(f.Dates.of(p.Since)))
-	}
-	for _, doc := range f.Buckets {
-		switch {
-		case slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }):
-			return fmt.Errorf("vbuckets of %q are lost", doc.Name)
-		case slices.Contains(f.Conflicts, doc.Name):
-			return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
-		case slices.ContainsFunc(f.Losses[doc.Name], mayHave):
-			return fmt.Errorf("durable writes to %q may have been lost, and the node may have some that would not be saved with its diverged changes", doc.Name)
-		}
-	}
-	if slices.Contains(f.Unfinished, p.Node) {
+	_, err := unobstructed(except(f.Buckets, p.Without), func(doc store.BucketDoc) error { return f.damageIn(p, doc) })
+	return err
+}
+
+// damageIn returns why a node's return to a bucket needs an operator, or nil.
+func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
+	mayHave := func(loss cluster.PossibleLoss) bool { return f.mayHaveWrites(p, loss) }
+	hasOldCopies := !slices.Contains(p.Without, doc.Name) && !slices.Contains(p.Emptied, doc.Name)
+	switch {
+	case slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined }):
+		return fmt.Errorf("vbuckets of %q are lost", doc.Name)
+	case slices.Contains(f.Conflicts, doc.Name):
+		return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
+	case hasOldCopies && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
+		return fmt.Errorf("durable writes to %q may have been lost, and the node may have some that would not be saved with its diverged changes", doc.Name)
+	case slices.Contains(f.unfinished(doc), p.Node):
 		return fmt.Errorf("the failover of %s is not complete", p.Node)
 	}
 	return nil
 }
 
-// returnObstacle returns why a healthy node can't be added back yet, or nil.
+// mayHaveWrites reports whether a node's old copies may have the writes of a loss. Once the node has
+// been added back, changes made after its failover are ignored: its old copies can't have those.
+func (f *facts) mayHaveWrites(p catalog.PendingReturn, loss cluster.PossibleLoss) bool {
+	return p.Precedes(loss.Found) && (slices.Contains(f.FailedOver, p.Node) || !loss.Since.After(f.Dates.of(p.Since)))
+}
+
+// rejoinObstacle returns why a healthy node can't get its vbuckets of a bucket back yet, or nil.
+func (f *facts) rejoinObstacle(p catalog.PendingReturn, doc store.BucketDoc) error {
+	if n := f.member(p.Node); n.IsFullFor(doc.Name) {
+		return errors.New(n.Reason)
+	}
+	return cmp.Or(f.damageIn(p, doc), f.bucketObstacle(doc))
+}
+
+// returnObstacle returns why a healthy node can't rejoin any bucket yet, or nil.
 func (f *facts) returnObstacle(p catalog.PendingReturn) error {
 	switch err := f.damage(p); {
 	case err != nil:
@@ -217,23 +284,22 @@ func (f *facts) returnObstacle(p catalog.PendingReturn) error {
 	case f.Retrying:
 		return errors.New("a rebalance is waiting for its retry")
 	}
-	return f.rebuildObstacle()
+	_, err := unobstructed(except(f.Buckets, p.Without), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
+	return cmp.Or(f.rebuildObstacle(), err)
 }
 
-// returnOrder returns the order for the rebalance that moves vbuckets back to nodes.
-func (f *facts) returnOrder(nodes []string) rebalancer.Order {
-	order := rebalancer.Order{Request: cluster.Request{Who: addBackOrigin, Reason: "to restore the placement"}}
+// returnOrder returns the order for the rebalance that moves the vbuckets of some buckets back to
+// nodes. A node's diverged copies may only be discarded in the buckets that it rejoins.
+func (f *facts) returnOrder(nodes, buckets []string) rebalancer.Order {
+	order := rebalancer.Order{Request: cluster.Request{Who: addBackOrigin, Reason: "to restore the placement", Buckets: buckets}}
 	order.Returning, order.Leaving = map[string][]string{}, map[string][]string{}
-	for _, doc := range f.Buckets {
-		for _, p := range f.Returns {
-			if slices.Contains(nodes, p.Node) && !slices.Contains(p.Without, doc.Name) {
-				order.Returning[doc.Name] = append(order.Returning[doc.Name], p.Node)
-			}
-		}
-		if order.Returning[doc.Name] != nil {
-			order.Leaving[doc.Name] = f.Leaving.From(doc.Name, lists.Union(doc.Servers, order.Returning[doc.Name]))
-			order.Buckets, order.Keep = append(order.Buckets, doc.Name), lists.Union(order.Keep, lists.Exclude(doc.Servers, order.Leaving[doc.Name]...), nodes)
-		}
+	for _, doc := range named(f.Buckets, buckets) {
+		order.Returning[doc.Name] = lists.Keep(nodes, func(name string) bool {
+			p := f.Return(name)
+			return !slices.Contains(p.Without, doc.Name) && f.rejoinObstacle(p, doc) == nil
+		})
+		order.Leaving[doc.Name] = f.Leaving.From(doc.Name, lists.Union(doc.Servers, order.Returning[doc.Name]))
+		order.Keep = lists.Union(order.Keep, lists.Exclude(lists.Union(doc.Servers, nodes), order.Leaving[doc.Name]...))
 	}
 	return order
 }

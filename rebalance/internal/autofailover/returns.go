@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -17,75 +20,85 @@ import (
 // addBackOrigin is the origin of the rebalance after an automatic add-back.
 const addBackOrigin = "automatic add-back"
 
+// bucketError says in which bucket a node's return has failed.
+type bucketError struct {
+	error
+	bucket string
+}
+
+func (e *bucketError) Unwrap() error { return e.error }
+
 // bringBack saves the diverged changes of nodes[0], adds it back, and starts the rebalance for all of the nodes. It runs outside the mailbox.
-func (s *Service) bringBack(ctx context.Context, basis *facts, nodes []string, healthySince time.Time) (err error) {
+func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []string, healthySince time.Time) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() != nil || errors.Is(err, cluster.ErrRebalanceRunning) || errors.Is(err, cluster.ErrFailoverRunning) ||
 			errors.Is(err, cluster.ErrMembersChanging) {
 			err = errPreempted
 		}
 	}()
-	name := nodes[0]
+	name, planned := nodes[0], basis.returnOrder(nodes, buckets)
 	if !slices.Contains(basis.addedBack(), name) {
-		if err := s.Janitor.Load(ctx, name, basis.bucketsFor(name)); err != nil {
-			return err
+		for _, doc := range basis.bucketsFor(name, planned) {
+			if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
+				return &bucketError{err, doc.Name}
+			}
 		}
 		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for it, so that attempts never overlap.
 		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(running context.Context) error {
 			running, cancel := context.WithCancel(running)
 			defer cancel()
 			defer context.AfterFunc(ctx, cancel)()
-			return s.addBack(running, name, healthySince)
+			return s.addBack(running, nodes, planned, healthySince)
 		})
 		if err != nil {
 			return err
 		}
 	}
-	f, err := s.stillReturning(ctx, nodes)
+	f, err := s.stillReturning(ctx, nodes, planned)
 	if err != nil {
 		return err
 	}
-	order := f.returnOrder(nodes)
+	order := f.returnOrder(nodes, buckets)
 	if err := s.Planner.CheckRoom(ctx, order.Request); err != nil {
 		return err
 	}
-	if _, err := s.stillReturning(ctx, nodes); err != nil {
+	if _, err := s.stillReturning(ctx, nodes, planned); err != nil {
 		return err
 	}
 	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order) // the caller must learn whether the rebalance has started
 }
 
 // stillReturning takes a snapshot, and checks the rules again. The orchestrator checks for itself whether it is busy.
-func (s *Service) stillReturning(ctx context.Context, nodes []string) (*facts, error) {
+func (s *Service) stillReturning(ctx context.Context, nodes []string, planned rebalancer.Order) (*facts, error) {
 	f, err := s.gatherFacts(ctx, time.Now())
 	if err != nil {
 		return nil, err
 	}
 	f.State = cluster.Idle
-	for _, name := range nodes {
-		if !f.Expects(name) || !addsBack(f.Settings) || f.returnObstacle(f.Return(name)) != nil {
-			return nil, errPreempted
-		}
+	if !addsBack(f.Settings) || len(lists.Keep(nodes, f.Expects)) < len(nodes) || f.returnObstacle(f.Return(nodes[0])) != nil ||
+		!reflect.DeepEqual(f.returnOrder(nodes, planned.Buckets).Returning, planned.Returning) {
+		return nil, errPreempted
 	}
 	return f, nil
 }
 
-// addBack runs while nothing else can change the cluster. The node stays failed over unless all its diverged changes are saved.
-func (s *Service) addBack(ctx context.Context, name string, healthySince time.Time) error {
-	f, err := s.stillReturning(ctx, []string{name})
+// addBack adds nodes[0] back, while nothing else can change the cluster. The node stays failed over
+// unless its diverged changes in the planned buckets are saved.
+func (s *Service) addBack(ctx context.Context, nodes []string, planned rebalancer.Order, healthySince time.Time) error {
+	f, err := s.stillReturning(ctx, nodes, planned)
 	if err != nil {
 		return err
 	}
-	began := time.Now()
-	for _, doc := range f.bucketsFor(name) {
+	name, began := nodes[0], time.Now()
+	for _, doc := range f.bucketsFor(name, planned) {
 		if err := s.Janitor.SaveDiverged(ctx, doc, name); err != nil {
-			return err
+			return &bucketError{err, doc.Name}
 		}
 	}
 	if err := s.Orchestrator.Demoter.DemoteBeforeAddBack(ctx, name, f.Buckets); err != nil {
 		return err
 	}
-	if f, err = s.stillReturning(ctx, []string{name}); err != nil {
+	if f, err = s.stillReturning(ctx, nodes, planned); err != nil {
 		return err
 	}
 	err = s.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
@@ -93,7 +106,7 @@ func (s *Service) addBack(ctx context.Context, name string, healthySince time.Ti
 		if err != nil {
 			return err
 		}
-		doc.Members[i].Membership = cluster.Active
+		doc.AddBack(i)
 		recordAddBack(doc, name, healthySince, began, f.At)
 		return nil
 	})
@@ -103,10 +116,11 @@ func (s *Service) addBack(ctx context.Context, name string, healthySince time.Ti
 	return err
 }
 
-// bucketsFor returns the buckets that a node returns to.
-func (f *facts) bucketsFor(name string) []store.BucketDoc {
-	order := f.returnOrder([]string{name})
-	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool { return order.Returning[doc.Name] == nil })
+// bucketsFor returns the buckets that a node has left, and rejoins in a rebalance.
+func (f *facts) bucketsFor(name string, order rebalancer.Order) []store.BucketDoc {
+	return slices.DeleteFunc(slices.Clone(f.Buckets), func(doc store.BucketDoc) bool {
+		return !slices.Contains(order.Returning[doc.Name], name) || f.AwaitedBy(doc, []string{name}) != nil
+	})
 }
 
 // recordAddBack records a node's return in the incident of its failover. began is when the manager started to save the node's diverged changes.
@@ -130,19 +144,29 @@ func recordFailedReturn(h *catalog.Healing, nodes []string, at time.Time, cause 
 }
 
 // returnEnded updates h after the add-back rebalance for nodes. basis is h as it was before the rebalance. allBuckets means that the rebalance
-// covered every bucket.
-func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, allBuckets bool) {
+// covered every bucket. left has the buckets that each node has yet to rejoin.
+func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, left map[string][]string, allBuckets bool) {
 	// A failover may have been recorded since the rebalance ended.
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(name string) bool {
 		return !h.Expects(name) || !h.Return(name).Since.Equal(basis.Return(name).Since)
 	})
 	switch {
-	case len(nodes) == 0, r.Outcome == cluster.Interrupted, errors.As(r.Err, new(*cluster.StoppedByFailover)): // the rebalance will be restarted if it is needed
+	case len(nodes) == 0, hasYielded(r): // the rebalance will be restarted if it is needed
 		return
 	case r.Outcome == cluster.Failed:
 		recordFailedReturn(h, nodes, r.Ended, r.Err)
 		return
 	}
+	partly := lists.Keep(nodes, func(name string) bool { return r.Outcome == cluster.Complete && len(left[name]) > 0 })
+	for _, name := range partly {
+		p := h.Return(name)
+		for _, b := range r.Buckets {
+			p.Without = lists.Exclude(lists.Union(p.Without, []string{b.Name}), left[name]...)
+		}
+		h.SetReturn(p)
+		h.AddReturnStep(name, r.Ended, fmt.Sprintf("rebalance %s has restored the placement, except in %s", r.ID, advice.Buckets(left[name])))
+	}
+	nodes = lists.Exclude(nodes, partly...)
 	for _, name := range nodes {
 		h.EndReturn(name)
 	}
@@ -160,27 +184,43 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, a
 }
 
 // expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count unless they are counted already.
-func expectReturns(h *catalog.Healing, nodes []string, f *facts) {
-	h.Count += len(lists.Exclude(nodes, f.addedBack()...))
+func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
+	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBack())...))
 	for _, name := range nodes {
-		var without []string
-		var known []time.Time
-		for _, saved := range f.Saved {
-			if saved.Node == name {
-				known = append(known, saved.At)
-			}
+		if next := f.nextReturn(name, p); slices.Contains(f.FailedOver, name) { // only waiting buckets were left
+			h.SetReturn(next)
+		} else {
+			h.ExpectReturn(next)
 		}
-		for _, doc := range f.Buckets {
-			for _, loss := range f.Losses[doc.Name] {
-				known = append(known, loss.Found)
-			}
-			if !catalog.Needs(doc, name) {
-				without = append(without, doc.Name)
-			}
-		}
-		if h.Expects(name) {
-			without = h.Return(name).Without // the node failed again during its return, before it had rejoined all buckets
-		}
-		h.ExpectReturn(name, f.At, without, known)
 	}
+}
+
+// nextReturn returns a node's pending return after a failover. The node may have one already, if
+// buckets have waited for it, or if it has failed again before rejoining all of them.
+func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
+	before := f.Return(name)
+	next := catalog.PendingReturn{Node: name, Since: f.At.UTC().Round(0), Earlier: before.Earlier}
+	for _, saved := range f.Saved {
+		if saved.Node == name {
+			next.Known = append(next.Known, saved.At)
+		}
+	}
+	for _, doc := range f.Buckets {
+		part := p.scope[doc.Name]
+		leftEarlier := f.Expects(name) && !slices.Contains(before.Without, doc.Name) &&
+			(!catalog.Needs(doc, name) || slices.Contains(f.unfinished(doc), name))
+		leavesNow := catalog.Needs(doc, name) && slices.Contains(part.Nodes, name)
+		switch {
+		case !leftEarlier && !leavesNow:
+			next.Without = append(next.Without, doc.Name)
+		case leavesNow && part.Emptied, leftEarlier && slices.Contains(before.Emptied, doc.Name):
+			next.Emptied = append(next.Emptied, doc.Name)
+		}
+		for _, loss := range f.Losses[doc.Name] {
+			if !leftEarlier || !f.mayHaveWrites(before, loss) {
+				next.Known = append(next.Known, loss.Found)
+			}
+		}
+	}
+	return next
 }

@@ -4,11 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -20,14 +18,19 @@ import (
 type facts struct {
 	At       time.Time
 	Settings cluster.AutoFailoverSettings
-	// Nodes are the active members.
+	// Nodes are the active members, and the failed-over members that a bucket is waiting for.
 	Nodes []node
-	// Away are the failed-over members whose return is pending.
+	// Away are the other members whose return is pending.
 	Away []node
-	// Unfinished are nodes whose automatic failover has left some vbuckets as they were.
+	// FailedOver names all failed-over members.
+	FailedOver []string
+	// Unfinished are nodes whose automatic failover has begun in a bucket, but left some of its
+	// vbuckets as they were.
 	Unfinished []string
 	// Buckets is nil while the cluster is healthy and nothing is pending.
 	Buckets []store.BucketDoc
+	// Ephemeral names the ephemeral buckets. It is only set while an engine has exited.
+	Ephemeral []string
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say when each bucket may have lost durable
 	// writes. Both are left out unless a return is pending or a failover begins.
 	Conflicts []string
@@ -85,9 +88,13 @@ func (f *facts) names(which func(node) bool) (names []string) {
 	return lists.Union(names)
 }
 
+// suspects returns the suspect nodes that count against the majority. A failed-over node doesn't, or
+// one waiting bucket could prevent the next failover of all others.
+func (f *facts) suspects() []string { return lists.Exclude(f.names(node.suspect), f.FailedOver...) }
+
 // majority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
 func (f *facts) majority() bool {
-	up, down := len(f.names(node.up)), len(f.names(node.suspect))
+	up, down := len(f.names(node.up)), len(f.suspects())
 	return up > down || up == down && f.HalfIsEnough
 }
 
@@ -113,7 +120,7 @@ func kindOf(err error) cluster.AutoFailoverRefusal {
 
 // refusal returns why nodes must not be failed over, or nil. It only uses the snapshot.
 func (f *facts) refusal(nodes []string) error {
-	added := len(lists.Exclude(nodes, lists.Union(f.Unfinished, f.addedBack())...))
+	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBack())...))
 	switch {
 	case f.Maintenance:
 		return refuse(cluster.RefusedMaintenance, "a maintenance window is open")
@@ -122,44 +129,13 @@ func (f *facts) refusal(nodes []string) error {
 	case slices.ContainsFunc(f.Nodes, func(n node) bool { return !n.HasAgent }):
 		return refuse(cluster.RefusedOther, "%v", settings.ErrNoWitness)
 	case !f.majority():
-		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off", len(f.names(node.suspect)), len(f.names(node.up)))
+		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off", len(f.suspects()), len(f.names(node.up)))
 	case added > 0 && f.Count > 0 && f.Count+added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d", f.Count, added, f.Settings.MaxNodes)
 	case added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "%d nodes are down, and at most %d may be failed over", added, f.Settings.MaxNodes)
 	}
-	return f.otherCopies(nodes)
-}
-
-// otherCopies refuses a failover unless each affected vbucket has other copies, and all of them are up.
-func (f *facts) otherCopies(nodes []string) error {
-	up, gone := f.names(node.up), lists.Union(nodes, f.Unfinished)
-	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
-	full := f.names(func(n node) bool { return n.Problem == cluster.NodeFull })
-	var silent, successors []string
-	for _, doc := range f.Buckets {
-		for vb, chain := range doc.Map {
-			if !slices.ContainsFunc(nodes, chain.Contains) {
-				continue
-			}
-			left := lists.Exclude(chain.Members(), gone...)
-			if len(left) == 0 {
-				return refuse(cluster.RefusedNoCopy, "no other node has a copy of vb %d of %q", vb, doc.Name)
-			}
-			silent = lists.Union(silent, lists.Exclude(left, up...))
-			// A node with a bad disk still serves reads.
-			if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
-				successors = lists.Union(successors, left)
-			}
-		}
-	}
-	switch {
-	case len(successors) > 0:
-		return refuse(cluster.RefusedFull, "%s would take over, but can't take writes either", advice.And(successors))
-	case len(silent) > 0:
-		return refuse(cluster.RefusedCopiesSilent, "other copies are on nodes that are not up: %s", strings.Join(silent, ", "))
-	}
-	return nil
+	return f.plan(nodes, nil).refusal()
 }
 
 // busy returns why a failover has to wait for the orchestrator.

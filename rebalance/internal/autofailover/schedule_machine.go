@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/planner"
 )
 
 // schedule decides when background work starts: probes of engines, and attempts to rebuild the replicas.
@@ -16,9 +15,9 @@ type schedule struct {
 	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
 	nextRebuild time.Time
 	starting    bool
-	// failed are the copies that the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
-	// manager just tries those copies again.
-	failed []planner.Copy
+	// failed is what the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
+	// manager just tries again.
+	failed failures
 	cause  error
 }
 
@@ -79,7 +78,7 @@ const (
 func (s *schedule) nextStep(f *facts, checking bool) rebuildStep {
 	switch {
 	case f.Rebuild == nil:
-		s.failed = nil
+		s.failed = failures{}
 		return noRebuild
 	case !f.rebuildDue():
 		return noRebuild
@@ -99,26 +98,32 @@ func (s *schedule) rebuildTried(err error, now time.Time) {
 	}
 }
 
-// maxFailed is how many copies may fail before the rebuild backs off. That many failures suggest a common cause.
+// maxFailed is how many copies may fail before the rebuild skips whole buckets. That many failures suggest a common cause.
 const maxFailed = 16
 
-// ended handles the end of any rebalance. It reports whether this was a failed rebuild that should continue at once, skipping the failed copy.
-func (s *schedule) ended(r *cluster.Report) (continues bool) {
-	if r.Who != automaticOrigin || r.Outcome != cluster.Failed {
+// ended handles the end of any rebalance in a cluster with that many buckets. It reports whether this
+// was a failed rebuild that should continue at once, skipping the failed copy or bucket.
+func (s *schedule) ended(r *cluster.Report, buckets int) (continues bool) {
+	if r.Who != automaticOrigin || r.Outcome != cluster.Failed || hasYielded(r) {
 		return false
 	}
 	failed, found := failedCopy(r.Err)
-	if !found || len(s.failed) == maxFailed {
-		s.failed = nil
+	switch bucket := failedBucket(r.Err); {
+	case found && len(s.failed.copies) < maxFailed:
+		s.failed.copies = append(s.failed.copies, failed)
+	case bucket != "" && len(s.failed.buckets)+1 < buckets:
+		s.failed.buckets = append(s.failed.buckets, bucket)
+	default:
+		s.failed = failures{}
 		return false
 	}
-	s.failed, s.cause = append(s.failed, failed), r.Err
+	s.cause = r.Err
 	return true
 }
 
 // exhausted handles [errOnlyFailedLeft]. It returns the last error, and clears the failed copies so that they are retried after the backoff.
 func (s *schedule) exhausted() (cause error) {
-	s.starting, s.failed = false, nil
+	s.starting, s.failed = false, failures{}
 	return s.cause
 }
 

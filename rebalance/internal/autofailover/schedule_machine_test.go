@@ -27,16 +27,16 @@ func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
 		"a node that is down":    {&cluster.NodeDownError{Node: "n1"}, nil},
 	} {
 		var s schedule
-		assert.Equal(t, c.want != nil, s.ended(failedRebuild(7, c.cause)), name)
-		assert.Equal(t, c.want, s.failed, name)
+		assert.Equal(t, c.want != nil, s.ended(failedRebuild(7, c.cause), 1), name)
+		assert.Equal(t, c.want, s.failed.copies, name)
 	}
 }
 
 func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
 	var s schedule
 	for vb := range uint16(maxFailed) {
-		assert.True(t, s.ended(failedRebuild(vb, errors.New("refused"))))
+		assert.True(t, s.ended(failedRebuild(vb, errors.New("refused")), 1))
 	}
-	assert.False(t, s.ended(failedRebuild(maxFailed, errors.New("refused"))))
-	assert.Empty(t, s.failed)
+	assert.False(t, s.ended(failedRebuild(maxFailed, errors.New("refused")), 1))
+	assert.Empty(t, s.failed.copies)
 }

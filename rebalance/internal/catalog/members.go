@@ -306,6 +306,23 @@ func (t *Members) RecordFailover(ctx context.Context, request cluster.FailoverRe
 	})
 }
 
+// AwaitedBy is [Healing.AwaitedBy] for the current members.
+func (t *Members) AwaitedBy(doc store.BucketDoc) []string {
+	return t.Latest().Healing.AwaitedBy(doc, settings.NamesOf(t.FailedOver()))
+}
+
+// AddBack makes a member active. It withdraws the member from a failover that could not be resumed,
+// which the next manager would try again.
+func (d *ClusterDocument) AddBack(i int) {
+	d.Members[i].Membership = cluster.Active
+	if d.Failover == nil {
+		return
+	}
+	if d.Failover.Nodes = lists.Exclude(d.Failover.Nodes, d.Members[i].Name); len(d.Failover.Nodes) == 0 {
+		d.Failover = nil
+	}
+}
+
 // MayDiscard reports whether diverged copies of any of the nodes may be deleted.
 func (t *Members) MayDiscard(nodes []string) bool {
 	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := t.Member(name); return m.DiscardDiverged })

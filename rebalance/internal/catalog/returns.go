@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // AutomaticFailover is the origin of automatic failovers and rebuilds.
@@ -18,8 +20,12 @@ type PendingReturn struct {
 	Since time.Time `json:"since"`
 	// Earlier counts the node's automatic failovers in the preceding 24 hours.
 	Earlier int `json:"earlier,omitempty"`
-	// Without lists the buckets that the node was not serving.
+	// Without lists the buckets that the node doesn't have to rejoin: it wasn't serving them, it
+	// wasn't failed over in them, or it has rejoined them. Every release that adds nodes back keeps
+	// this list, and discards no copy of these buckets.
 	Without []string `json:"without,omitempty"`
+	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
+	Emptied []string `json:"emptied,omitempty"`
 	// Known has the times of the losses and saved changes that were on record before the failover. They only serve as identifiers.
 	Known []time.Time `json:"known,omitempty"`
 }
@@ -37,17 +43,32 @@ type pastFailover struct {
 const keptFailovers = 256
 
 // ExpectReturn records the automatic failover of a node.
-func (h *Healing) ExpectReturn(node string, at time.Time, without []string, known []time.Time) {
-	pending := PendingReturn{Node: node, Since: at.UTC().Round(0), Without: without, Known: known}
-	h.Past = slices.DeleteFunc(slices.Clone(h.Past), func(p pastFailover) bool { return at.Sub(p.At) > 24*time.Hour })
+func (h *Healing) ExpectReturn(pending PendingReturn) {
+	h.Past = slices.DeleteFunc(slices.Clone(h.Past), func(p pastFailover) bool { return pending.Since.Sub(p.At) > 24*time.Hour })
+	pending.Earlier = 0
 	for _, p := range h.Past {
-		if p.Node == node {
+		if p.Node == pending.Node {
 			pending.Earlier++
 		}
 	}
-	h.Past = append(h.Past[max(0, len(h.Past)-keptFailovers+1):], pastFailover{node, pending.Since})
-	h.EndReturn(node)
+	h.Past = append(h.Past[max(0, len(h.Past)-keptFailovers+1):], pastFailover{pending.Node, pending.Since})
+	h.SetReturn(pending)
+}
+
+// SetReturn adds or replaces a node's pending return.
+func (h *Healing) SetReturn(pending PendingReturn) {
+	h.EndReturn(pending.Node)
 	h.Returns = append(slices.Clip(h.Returns), pending)
+}
+
+// AwaitedBy returns those of the failed-over nodes that a bucket is waiting for. Their failover has
+// skipped the bucket, so they serve it whenever they are up. A node whose copies were proved gone
+// counts too until it has left the bucket, because it has no outdated copy to serve.
+func (h *Healing) AwaitedBy(doc store.BucketDoc, failedOver []string) []string {
+	return lists.Keep(failedOver, func(node string) bool {
+		p := h.Return(node)
+		return (slices.Contains(p.Without, doc.Name) || slices.Contains(p.Emptied, doc.Name)) && Needs(doc, node)
+	})
 }
 
 // Expects reports whether a node's return is pending.

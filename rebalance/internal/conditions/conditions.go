@@ -81,12 +81,25 @@ func NotUp(s cluster.Status) (unmet []cluster.Unmet) {
 	return unmet
 }
 
-// unhealthy lists the nodes and copies that are not working. Nodes that were failed over don't count.
+// BucketsOn returns the buckets whose maps name a node.
+func BucketsOn(s cluster.Status, node string) (buckets []string) {
+	for _, b := range s.Buckets {
+		if b.Map.Nodes[node] != (cluster.CopyCount{}) {
+			buckets = append(buckets, b.Name)
+		}
+	}
+	return buckets
+}
+
+// unhealthy lists the nodes and copies that are not working. A failed-over node only counts
+// while it has copies.
 func unhealthy(s cluster.Status) (unmet []cluster.Unmet) {
 	active := 0
 	for _, member := range s.Members {
 		if member.Membership == cluster.Active {
 			active++
+		}
+		if member.Membership == cluster.Active || BucketsOn(s, member.Name) != nil {
 			unmet = append(unmet, unhealthyNode(s, member.Name)...)
 		}
 	}

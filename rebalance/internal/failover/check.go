@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
@@ -44,14 +45,7 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 	}
 	report := &cluster.FailoverReport{Nodes: request.Nodes, AllowUnsafe: request.AllowUnsafe, Started: time.Now()}
 	if known.held == nil { // otherwise the maps may be wrong
-		// A new manager must first find out whether the nodes are alive. Even a node that the previous manager saw go down may have taken writes since.
-		if err := f.poll(ctx, func() bool { return !slices.ContainsFunc(request.Nodes, f.Health.Pending) }); err != nil {
-			return nil, err
-		}
-		gone := lists.Union(request.Nodes, known.failedOver)
-		if err := f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
-			return f.Repairer.DryRun(ctx, doc, gone, repair.RiskOf(request), f.up, forecast)
-		}); err != nil {
+		if report.Buckets, err = f.dryRuns(ctx, known, known.scope(), forecast); err != nil {
 			return nil, err
 		}
 	}
@@ -74,6 +68,70 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 	return report, nil
 }
 
+// CheckEach is the check before an automatic failover. It returns why some buckets of the scope
+// can't be failed over, and fails if none may be. Unless forecast is set, it records the state of
+// the copies for [Failovers.Execute].
+func (f *Failovers) CheckEach(ctx context.Context, request cluster.FailoverRequest, scope Scope, forecast bool) (map[string]error, error) {
+	known, err := f.known(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	if known.held != nil {
+		return nil, known.held
+	}
+	dryRuns, err := f.dryRuns(ctx, known, scope, forecast)
+	if err != nil {
+		return nil, err
+	}
+	refused := map[string]error{}
+	for i, doc := range scope.among(known.docs) {
+		if err := known.verdictOn(doc, scope[doc.Name], &dryRuns[i]); err != nil {
+			refused[doc.Name] = err
+		}
+	}
+	if len(refused) > 0 && len(refused) == len(scope) { // the last check may take seconds
+		return refused, nil
+	}
+	serving, err := f.serving(ctx, request.Nodes)
+	if err == nil && len(serving) > 0 {
+		err = &cluster.StillServing{Nodes: serving}
+	}
+	return refused, err
+}
+
+// dryRuns returns what a failover would do to each bucket of a scope.
+func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, forecast bool) ([]cluster.BucketFailover, error) {
+	// A new manager must first find out whether the nodes are alive. Even a node that the previous
+	// manager saw go down may have taken writes since.
+	if err := f.poll(ctx, func() bool { return !slices.ContainsFunc(known.request.Nodes, f.Health.Pending) }); err != nil {
+		return nil, err
+	}
+	var err error
+	if known.docs, err = f.Buckets.List(ctx); err != nil { // a rebalance may have changed the maps during the wait
+		return nil, err
+	}
+	return eachBucket(scope.among(known.docs), func(doc store.BucketDoc) repair.FailoverResult {
+		part := scope[doc.Name]
+		return f.Repairer.DryRun(ctx, doc, part.Nodes, part.risk(known.request), f.up, forecast)
+	}), ctx.Err()
+}
+
+// stored returns the facts that the store has. An operator's request covers all buckets of its own
+// nodes, but not the buckets that wait for other nodes.
+func (f *Failovers) stored(request cluster.FailoverRequest, docs []store.BucketDoc) *facts {
+	known := &facts{
+		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
+		statuses: map[string]cluster.NodeStatus{}, spared: map[string][]string{}, losses: map[string][]cluster.PossibleLoss{},
+	}
+	for _, doc := range docs {
+		known.spared[doc.Name] = f.Members.AwaitedBy(doc)
+		if request.Who != catalog.AutomaticFailover {
+			known.spared[doc.Name] = lists.Exclude(known.spared[doc.Name], request.Nodes...)
+		}
+	}
+	return known
+}
+
 // known returns the facts that are available without querying the copies.
 func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) (*facts, error) {
 	if len(request.Nodes) == 0 {
@@ -86,10 +144,7 @@ func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) 
 	if err != nil {
 		return nil, err
 	}
-	known := &facts{
-		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
-		statuses: map[string]cluster.NodeStatus{}, losses: map[string][]cluster.PossibleLoss{},
-	}
+	known := f.stored(request, docs)
 	for _, node := range slices.Concat(known.active, known.failedOver) {
 		known.statuses[node] = nodes.NodeStatus(f.Health.Node(node))
 	}
@@ -103,11 +158,9 @@ func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) 
 
 // KnownLosses returns what a failover of nodes would lose, or nil. It uses the last poll of the copies, and queries no node.
 func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (_ *cluster.UnsafeFailover, err error) {
-	known := &facts{
-		request: cluster.FailoverRequest{Nodes: nodes}, docs: docs, failedOver: settings.NamesOf(f.Members.FailedOver()), losses: map[string][]cluster.PossibleLoss{},
-	}
+	known := f.stored(cluster.FailoverRequest{Nodes: nodes}, docs)
 	for _, doc := range docs {
-		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, lists.Union(nodes, known.failedOver), f.up); err != nil {
+		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, known.leaving(doc.Name), f.up); err != nil {
 			return nil, err
 		}
 	}

@@ -1,4 +1,4 @@
-// Package failover decides whether nodes may be failed over, and fails them over in all buckets. Package repair chooses the new active of
+// Package failover decides whether nodes may be failed over, and fails them over, bucket by bucket. Package repair chooses the new active of
 // each vbucket, and the orchestrator ensures that nothing else runs meanwhile.
 package failover
 
@@ -16,7 +16,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
-	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -33,25 +32,49 @@ type Failovers struct {
 	Events   *actors.Bus[cluster.Event]
 }
 
-// Confirm makes the final decision on an automatic failover. problem is non-nil if the failover would be unsafe or incomplete, and Confirm must then
-// return an error. edit, if not nil, is applied in the same store write that records the failover.
-type Confirm func(ctx context.Context, problem error) (edit func(*catalog.Healing), err error)
+// Scope has an entry for each bucket that a failover changes.
+type Scope map[string]Part
 
-// Run carries out a failover, outside the orchestrator's mailbox. The failover is recorded in the store before anything
-// changes, so that it can be resumed. confirm is nil unless the failover is automatic.
-func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, confirm Confirm) (_ *cluster.FailoverReport, err error) {
-	var edit func(*catalog.Healing)
-	if confirm == nil {
-		checked := request
-		checked.Force = true // the caller has checked for full nodes
-		err = f.admit(ctx, checked, false)
-	} else {
-		dryRun, problem := f.assess(ctx, request, false)
-		if problem == nil {
-			problem = dryRun.Err
-		}
-		edit, err = confirm(ctx, problem)
+// Part is the failover of one bucket.
+type Part struct {
+	// Nodes leave the bucket.
+	Nodes []string
+	// Emptied means that their copies are proved gone.
+	Emptied bool
+}
+
+func (s Scope) among(docs []store.BucketDoc) []store.BucketDoc {
+	return slices.DeleteFunc(slices.Clone(docs), func(doc store.BucketDoc) bool { return s[doc.Name].Nodes == nil })
+}
+
+func (p Part) risk(request cluster.FailoverRequest) repair.Risk {
+	if p.Emptied {
+		return repair.RiskEmptied
 	}
+	return repair.RiskOf(request)
+}
+
+// Run checks and carries out an operator's failover, or resumes any failover. It runs outside the
+// orchestrator's mailbox.
+func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*cluster.FailoverReport, error) {
+	checked := request
+	checked.Force = true // the caller has checked for full nodes
+	if err := f.admit(ctx, checked, false); err != nil {
+		return nil, err
+	}
+	docs, err := f.Buckets.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return f.Execute(ctx, request, f.stored(request, docs).scope(), nil)
+}
+
+// Execute carries out a failover that has been checked. The failover is recorded in the store before
+// anything changes, so that it can be resumed. edit, if not nil, is applied in the same write.
+func (f *Failovers) Execute(
+	ctx context.Context, request cluster.FailoverRequest, scope Scope, edit func(*catalog.Healing),
+) (*cluster.FailoverReport, error) {
+	docs, err := f.Buckets.List(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -64,10 +87,10 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest, co
 		return nil, err
 	}
 	f.Events.Publish(cluster.FailoverStarted{ID: report.ID, Nodes: request.Nodes, At: report.Started, Who: request.Who, Reason: request.Reason})
-	report.Err = f.eachBucket(ctx, report, func(doc store.BucketDoc) repair.FailoverResult {
-		return f.Repairer.Failover(ctx, doc.Name, settings.NamesOf(f.Members.FailedOver()), repair.RiskOf(request))
+	report.Buckets = eachBucket(scope.among(docs), func(doc store.BucketDoc) repair.FailoverResult {
+		return f.Repairer.Failover(ctx, doc.Name, scope[doc.Name].Nodes, scope[doc.Name].risk(request))
 	})
-	if report.Err == nil {
+	if report.Err = ctx.Err(); report.Err == nil {
 		report.Err = f.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 			doc.Failover = nil
 			return nil
@@ -98,27 +121,19 @@ func (f *Failovers) DryRun(ctx context.Context, request cluster.FailoverRequest)
 // parallelBuckets is how many buckets are failed over at a time.
 const parallelBuckets = 32
 
-// eachBucket calls do for each bucket that needs the report's nodes, and adds the results to the report. It only fails if the
-// buckets can't be listed or ctx ends.
-func (f *Failovers) eachBucket(ctx context.Context, report *cluster.FailoverReport, do func(doc store.BucketDoc) repair.FailoverResult) error {
-	docs, err := f.Buckets.List(ctx)
-	if err != nil {
-		return err
-	}
-	docs = slices.DeleteFunc(docs, func(doc store.BucketDoc) bool {
-		return !slices.ContainsFunc(report.Nodes, func(node string) bool { return catalog.Needs(doc, node) })
-	})
-	report.Buckets = make([]cluster.BucketFailover, len(docs))
+// eachBucket calls do for the buckets in parallel, and returns their reports in order.
+func eachBucket(docs []store.BucketDoc, do func(doc store.BucketDoc) repair.FailoverResult) []cluster.BucketFailover {
+	reports := make([]cluster.BucketFailover, len(docs))
 	var group errgroup.Group
 	group.SetLimit(parallelBuckets)
 	for i, doc := range docs {
 		group.Go(func() error {
-			report.Buckets[i] = bucketReport(doc.Name, do(doc))
+			reports[i] = bucketReport(doc.Name, do(doc))
 			return nil
 		})
 	}
-	_ = group.Wait() // failures are in the report
-	return ctx.Err()
+	_ = group.Wait() // failures are in the reports
+	return reports
 }
 
 func bucketReport(bucket string, r repair.FailoverResult) cluster.BucketFailover {

@@ -1,6 +1,8 @@
 package failover
 
 import (
+	"cmp"
+	"errors"
 	"maps"
 	"slices"
 
@@ -18,12 +20,46 @@ type facts struct {
 	// active and failedOver are the members, and statuses has the state of each.
 	active, failedOver []string
 	statuses           map[string]cluster.NodeStatus
+	// spared are the nodes that keep their copies, by bucket, although they are failed over.
+	spared map[string][]string
 	// held is why a bucket must not be changed, or nil.
 	held error
 	// losses has what the surviving copies may lack, by bucket.
 	losses map[string][]cluster.PossibleLoss
 	// serving are the nodes of the request that may go on serving clients, because they can't be told to stop.
 	serving []string
+}
+
+// leaving returns the nodes that the failover removes from a bucket. These include the nodes of
+// incomplete earlier failovers, which this one completes.
+func (f *facts) leaving(bucket string) []string {
+	return lists.Exclude(lists.Union(f.request.Nodes, f.failedOver), f.spared[bucket]...)
+}
+
+// scope covers the buckets that lose one of the request's nodes.
+func (f *facts) scope() Scope {
+	scope := Scope{}
+	for _, doc := range f.docs {
+		leaving := f.leaving(doc.Name)
+		if slices.ContainsFunc(lists.Intersect(f.request.Nodes, leaving), func(node string) bool { return catalog.Needs(doc, node) }) {
+			scope[doc.Name] = Part{Nodes: leaving}
+		}
+	}
+	return scope
+}
+
+// verdictOn returns why one bucket can't be failed over completely and safely, given its dry run.
+func (f *facts) verdictOn(doc store.BucketDoc, part Part, dryRun *cluster.BucketFailover) error {
+	if len(dryRun.Errs) > 0 { // the losses are unknown
+		return errors.Join(dryRun.Errs...)
+	}
+	if part.Emptied { // waiting can't avoid the losses
+		return dryRun.Problem()
+	}
+	one := *f
+	one.request.Nodes, one.failedOver = lists.Intersect(f.request.Nodes, part.Nodes), part.Nodes
+	one.docs, one.spared, one.losses = []store.BucketDoc{doc}, nil, map[string][]cluster.PossibleLoss{doc.Name: dryRun.Losses}
+	return cmp.Or(one.verdict(), dryRun.Problem())
 }
 
 // verdict returns why the failover must not start, or nil. Adding losses or serving nodes never turns a refusal into nil.
@@ -50,12 +86,12 @@ func (f *facts) verdict() error {
 	return nil
 }
 
-// unsafe returns the losses that the request has not accepted, or nil. It includes the nodes of incomplete earlier failovers,
-// which this one would complete.
+// unsafe returns the losses that the request has not accepted, or nil.
 func (f *facts) unsafe() *cluster.UnsafeFailover {
-	nodes := lists.Union(f.request.Nodes, catalog.InMaps(f.docs, f.failedOver))
-	unsafe := &cluster.UnsafeFailover{Nodes: nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}
+	unsafe := &cluster.UnsafeFailover{Nodes: f.request.Nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}
 	for _, doc := range f.docs {
+		nodes := lists.Intersect(f.leaving(doc.Name), doc.Map.Nodes())
+		unsafe.Nodes = lists.Union(unsafe.Nodes, nodes)
 		for vb, chain := range doc.Map {
 			if len(chain.Members()) > 0 && len(lists.Exclude(chain, nodes...)) == 0 {
 				unsafe.Lost[doc.Name] = append(unsafe.Lost[doc.Name], uint16(vb))

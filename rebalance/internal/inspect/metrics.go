@@ -296,6 +296,8 @@ var (
 		"Nodes that have been down for too long, by the decision: fail_over, or the reason why not.", "decision")
 	refusedDesc = newDesc("shearpin_auto_failover_refused",
 		"1 while an automatic failover is refused; missing otherwise, and in the mode watch.", "reason")
+	waitingDesc = newDesc("shearpin_auto_failover_waiting",
+		"1 for each bucket whose automatic failover is refused for a reason of its own.", "bucket")
 	countDesc = newDesc("shearpin_auto_failover_count",
 		"Nodes that were failed over automatically since the count was reset. It is missing unless the mode is on.")
 	leftDesc = newDesc("shearpin_auto_failover_left",
@@ -315,6 +317,9 @@ func collectAutoFailover(out chan<- prometheus.Metric, is cluster.AutoFailover) 
 	gauge(out, leftDesc, max(0, is.MaxNodes-is.Count))
 	if d := is.Decision; d != nil && d.Refused != "" {
 		gauge(out, refusedDesc, 1, string(d.Refused))
+		for _, bucket := range d.Waiting {
+			gauge(out, waitingDesc, 1, bucket)
+		}
 	}
 	if is.Rebuild != nil {
 		gauge(out, rebuildDesc, is.Rebuild.At.Unix())

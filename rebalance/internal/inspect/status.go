@@ -100,7 +100,8 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		available := slices.DeleteFunc(slices.Clone(status.Nodes), func(n cluster.NodeStatus) bool { return slices.Contains(plans.awaited, n.Node) && !badDisk(n) })
 		status.Advice = adviceForMissingCopies(docs, status.Members, available, held, func(node string) bool {
 			unsafe, err := losses([]string{node})
-			return err == nil && unsafe == nil
+			awaits := func(b store.BucketDoc) bool { return doc.Healing.AwaitedBy(b, []string{node}) != nil }
+			return err == nil && unsafe == nil && !slices.ContainsFunc(docs, awaits)
 		})
 		if len(status.Advice) == 0 && !held {
 			status.Advice = plans.finish

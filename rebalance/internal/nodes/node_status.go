@@ -122,9 +122,6 @@ func (n *Nodes) notReady(ctx context.Context, name string) error {
 	if err := n.Guard.Pass(ctx, await, "", name); err != nil {
 		return err
 	}
-	if member, _ := n.Members.Member(name); member.Membership != cluster.Active {
-		return nil // it should have no copies
-	}
 	docs, err := n.Buckets.List(ctx)
 	if err != nil {
 		return err

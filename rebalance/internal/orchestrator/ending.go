@@ -53,7 +53,7 @@ func (o *orchestrator) beginFailover(c *actors.Context, report cluster.Report) {
 		return
 	}
 	o.run.over, o.run.report = true, report
-	o.callers.operations[id] = o.failoverCall(cluster.FailoverRequest{Nodes: o.run.order.Graceful, Who: report.Who, Reason: report.Reason}, nil)
+	o.callers.operations[id] = o.failoverCall(cluster.FailoverRequest{Nodes: o.run.order.Graceful, Who: report.Who, Reason: report.Reason})
 	o.perform(c, effects)
 }
 

@@ -12,9 +12,9 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
-	"github.com/shearpin/shearpin/rebalance/internal/failover"
 	"github.com/shearpin/shearpin/rebalance/internal/janitor"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
@@ -115,16 +115,14 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 		if err != nil {
 			return err
 		}
-		member := doc.Members[i]
-		returns = member.Membership != cluster.Active
+		returns = doc.Members[i].Membership != cluster.Active
 		if returns {
 			doc.Healing.EndRebuild(time.Now(), name+" was added back, so the replicas are left to the next rebalance")
 		}
 		doc.Healing.EndReturn(name)
-		member.Membership = cluster.Active
-		edit(&member)
-		doc.Members[i] = member
-		if member.DiscardDiverged {
+		doc.AddBack(i)
+		edit(&doc.Members[i])
+		if doc.Members[i].DiscardDiverged {
 			doc.Discard(i, true)
 		}
 		return nil
@@ -150,16 +148,32 @@ func (c *Control) Failover(ctx context.Context, request cluster.FailoverRequest)
 	if err := c.Failovers.Check(ctx, request); err != nil { // check first, so that a refused failover stops nothing
 		return nil, err
 	}
-	return c.FailoverIf(ctx, request, nil)
+	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(request))
 }
 
-// FailoverIf stops any running operation, calls confirm, and fails the nodes over unless confirm returns an error. confirm may be nil.
-func (c *Control) FailoverIf(ctx context.Context, request cluster.FailoverRequest, confirm failover.Confirm) (*cluster.FailoverReport, error) {
-	return actors.Call[*cluster.FailoverReport](ctx, c.orchestrator(), c.failoverCall(request, confirm))
+// AsFailover stops any running operation, and then does work as the failover of some nodes.
+func (c *Control) AsFailover(ctx context.Context, nodes []string, work func(context.Context) (any, error)) (any, error) {
+	return c.orchestrator().Call(ctx, operationCall{failing: nodes, work: work})
 }
 
-func (c *Control) failoverCall(request cluster.FailoverRequest, confirm failover.Confirm) operationCall {
-	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request, confirm) }}
+func (c *Control) failoverCall(request cluster.FailoverRequest) operationCall {
+	return operationCall{failing: request.Nodes, work: func(ctx context.Context) (any, error) { return c.Failovers.Run(ctx, request) }}
+}
+
+// refuseWaiting refuses the rebalance of a bucket that waits for a failed-over node. The rebalance
+// would fail or empty that node, and would cancel the rebuild of the other buckets.
+func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) error {
+	if request.Plan != nil {
+		request.Buckets = planner.BucketNames(request.Plan)
+	}
+	docs, err := c.Buckets.List(ctx)
+	for _, doc := range docs {
+		if awaited := c.Members.AwaitedBy(doc); awaited != nil && (len(request.Buckets) == 0 || slices.Contains(request.Buckets, doc.Name)) {
+			return fmt.Errorf("bucket %q still has copies on %s: %w",
+				doc.Name, awaited[0], &cluster.NotActiveError{Node: awaited[0], Membership: cluster.FailedOver})
+		}
+	}
+	return err
 }
 
 // CheckFailover implements Cluster.CheckFailover.

@@ -113,7 +113,7 @@ func (o *orchestrator) Init(c *actors.Context) error {
 	}
 	if stored.Failover != nil { // an earlier orchestrator did not complete it
 		o.log.Warn("failover_resumed", "nodes", stored.Failover.Nodes)
-		o.requestOperation(c, o.callers.newID(), o.failoverCall(*stored.Failover, nil))
+		o.requestOperation(c, o.callers.newID(), o.failoverCall(*stored.Failover))
 	}
 	o.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationChanged{e} })
 	o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})

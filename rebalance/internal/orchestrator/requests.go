@@ -134,6 +134,9 @@ func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run,
 			return nil, err
 		}
 	}
+	if err := c.refuseWaiting(ctx, request); err != nil {
+		return nil, err
+	}
 	if err := c.idle(ctx); err != nil {
 		return nil, err
 	}

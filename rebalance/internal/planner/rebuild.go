@@ -34,14 +34,15 @@ type Copy struct {
 
 // Avoid says where a rebuild must not put replicas.
 type Avoid struct {
-	Nodes  []string
+	// Nodes are listed by bucket.
+	Nodes  map[string][]string
 	Copies []Copy
 	// Leaving are nodes that only get a replica if no other node can take it.
 	Leaving []string
 }
 
 func (a Avoid) has(c Copy) bool {
-	return slices.Contains(a.Nodes, c.Node) || slices.Contains(a.Copies, c)
+	return slices.Contains(a.Nodes[c.Bucket], c.Node) || slices.Contains(a.Copies, c)
 }
 
 // Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else changes, and only nodes that already have copies get more.
@@ -108,7 +109,7 @@ func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, 
 	var judged []capacity.Bucket
 	for _, doc := range docs {
 		has := p.survey(ctx, doc.Name, lists.Union(doc.Servers))
-		judged = append(judged, p.judged(ctx, doc, Fill(doc, p.Members.Active(), which, avoid), has))
+		judged = append(judged, p.judged(ctx, doc, Fill(doc, p.Members.All(), which, avoid), has))
 	}
 	return cmp.Or(ctx.Err(), shortage(capacity.Judge(judged)))
 }

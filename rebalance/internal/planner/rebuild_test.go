@@ -62,5 +62,5 @@ func TestALeavingNodeOnlyGetsReplicasThatNoOtherCanTake(t *testing.T) {
 	}
 	assert.Equal(t, "n2", replica(Avoid{}), "it has the fewest copies")
 	assert.Equal(t, "n1", replica(Avoid{Leaving: []string{"n2"}}))
-	assert.Equal(t, "n2", replica(Avoid{Leaving: []string{"n2"}, Nodes: []string{"n1"}}))
+	assert.Equal(t, "n2", replica(Avoid{Leaving: []string{"n2"}, Nodes: map[string][]string{doc.Name: {"n1"}}}))
 }

@@ -412,6 +412,9 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 		servers = lists.Union(servers, doc.Servers)
 	}
 	keep, err := p.Members.TargetNodes(order.Keep)
+	if order.Returning != nil && len(order.Keep) > 0 { // a failed-over node stays in the buckets that have waited for it
+		keep, err = p.Members.Named(order.Keep)
+	}
 	if err != nil {
 		return nil, report, err
 	}

@@ -18,6 +18,9 @@ type FailoverCase struct {
 	AllowUnsafe bool
 	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
 	RiskDurable bool
+	// Emptied means that the failed-over nodes' copies are proved gone, so that waiting saves nothing.
+	// The best survivor takes over, whatever it lacks. If there is none, the vbucket is recreated.
+	Emptied bool
 	// Fed maps each survivor that still replicates the vbucket from a failed-over node to that node.
 	Fed map[string]string
 	// Lacks is what the surviving copies may be missing, and Endangered what the active may abort if it loses its majority. Both may be nil.
@@ -60,7 +63,10 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	if c.FastForward == nil {
 		serving := c.serving()
-		c.Unneeded = lists.Keep(c.Chain.Members(), func(node string) bool { return c.Gaps[node].Excluded || serving && node != c.Chain.Active() })
+		c.Unneeded = lists.Keep(c.Chain.Members(), func(node string) bool {
+			mayBeBest := c.Emptied && c.Lacks != nil
+			return c.Gaps[node].Excluded && !mayBeBest || serving && node != c.Chain.Active()
+		})
 	}
 	v := newView(c.Case)
 	for _, node := range v.members() {
@@ -69,7 +75,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 		}
 	}
 	survivors := v.chain.Members()
-	accepted := c.Lacks == nil || c.AllowUnsafe || c.RiskDurable && c.Lacks.InSync
+	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || c.RiskDurable && c.Lacks.InSync
 	if !accepted && len(survivors) > 0 && len(v.silent(survivors)) == 0 && !c.serving() { // a silent survivor may have everything
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
@@ -83,7 +89,7 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	if silent := v.silent(v.servers); c.FastForward != nil && len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
-	return v.replaceActive(c.AllowUnsafe)
+	return v.replaceActive(c.AllowUnsafe, c.Emptied)
 }
 
 // concerned reports whether the chain names a node that is failed over.
@@ -97,15 +103,17 @@ func (c FailoverCase) serving() bool {
 }
 
 // replaceActive chooses the new active. All survivors that matter have answered, and none of them is active.
-func (v *view) replaceActive(unsafe bool) (FailoverDecision, *Hold) {
+func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 	members := lists.Keep(v.members(), func(node string) bool { return v.copies[node].exists() })
 	holders := v.withData(v.servers)
 	candidates := v.withData(members)
 	switch {
 	case len(holders) == 0 && len(v.halfBuilt()) > 0:
-		return v.promoteHalfBuilt(unsafe, v.halfBuilt())
+		return v.promoteHalfBuilt(unsafe || emptied, v.halfBuilt())
 	case len(candidates) == 0 && len(holders) > 0:
 		return v.declareLost(unsafe, &Hold{Why: OrphanedData, Nodes: sorted(holders)})
+	case len(members) == 0 && emptied && len(v.servers) > 0:
+		return v.recreate()
 	case len(members) == 0:
 		return v.declareLost(unsafe, &Hold{Why: NoData})
 	case len(candidates) == 0: // an empty vbucket
@@ -123,6 +131,17 @@ func (v *view) replaceActive(unsafe bool) (FailoverDecision, *Hold) {
 		return FailoverDecision{}, v.conflict(lists.Union(candidates, holders)...)
 	}
 	return v.chooseDespiteConflict(candidates)
+}
+
+// recreate creates an empty active for a vbucket whose copies are all gone. The vbuckets are spread
+// over the servers, all of which must have answered, because any of them might have a leftover copy.
+func (v *view) recreate() (FailoverDecision, *Hold) {
+	if silent := v.silent(v.servers); len(silent) > 0 {
+		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
+	}
+	active := v.servers[int(v.vb)%len(v.servers)]
+	decision, hold := v.apply(active, v.promoted(active))
+	return FailoverDecision{Decision: decision}, hold
 }
 
 // promoteHalfBuilt promotes the copy that has received the most.

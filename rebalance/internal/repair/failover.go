@@ -39,6 +39,8 @@ const (
 	RiskNothing Risk = iota
 	// RiskDurable may also lose durable writes that only the failed-over nodes have confirmed.
 	RiskDurable
+	// RiskEmptied is for nodes whose copies are proved gone. It accepts that loss, and no other.
+	RiskEmptied
 	// RiskAll may lose anything.
 	RiskAll
 )
@@ -250,6 +252,7 @@ func (f *failover) decide(l *poll, vb uint16) FailoverDecision {
 		return DecideFailover(c)
 	}
 	c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
+	c.Emptied = f.risk == RiskEmptied
 	survivors := lists.Exclude(c.Chain, f.nodes...)
 	c.FailedOver, c.Lacks, c.Endangered = f.nodes, l.known.Lacks(vb, c.Chain, survivors), l.known.Endangered(vb, c.Chain, survivors)
 	for node, answer := range l.answers {

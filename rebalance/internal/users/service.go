@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -162,14 +163,17 @@ func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 	return MayChangeCollections(a.Roles, bucket) && a.Hashes.accepts(password)
 }
 
-// Behind returns the active nodes that have not confirmed the latest list, with the reasons.
+// Behind returns the nodes that have not confirmed the latest list, with the reasons. A failed-over
+// node only counts while it serves a bucket.
 func (s *Service) Behind() map[string]string {
 	latest := s.latest.Load()
 	if latest == nil {
 		return nil
 	}
 	behind, none := map[string]string{}, len(s.list()) == 0
-	for _, node := range s.Members.Active() {
+	active, failedOver := s.Members.ByMembership()
+	serving := slices.DeleteFunc(failedOver, func(n cluster.Node) bool { return len(s.Agents.Buckets(n.Name)) == 0 })
+	for _, node := range slices.Concat(active, serving) {
 		peer, _ := s.Agents.Peer(node.Name)
 		switch last := s.lastTo(node.Name); {
 		case last.revision == latest.Revision && last.err == nil:

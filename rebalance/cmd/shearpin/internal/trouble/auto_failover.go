@@ -50,7 +50,13 @@ func AutoFailoverActivity(s cluster.Status) (found []Finding) {
 	}
 	on := a.Mode == cluster.AutoFailoverOn
 	if d := a.Decision; d != nil {
-		switch nodes := strings.Join(d.Nodes, ", "); {
+		nodes := strings.Join(d.Nodes, ", ")
+		if len(d.Waiting) > 0 && d.Refused == "" {
+			nodes += " (except in " + advice.Buckets(d.Waiting) + ")"
+		} else if len(d.Waiting) > 0 && len(s.Buckets) > 1 {
+			nodes += " in " + advice.Buckets(d.Waiting)
+		}
+		switch {
 		case on && d.Refused == "":
 			found = append(found, findingf(Note, "automatic failover is failing over %s", nodes))
 		case on:

@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
 // Level is how urgent a finding is.
@@ -184,7 +185,12 @@ func (r *Report) advise(all ...advice.Advice) {
 func (r *Report) nodes(s cluster.Status) {
 	failedOver := map[string]bool{}
 	for _, m := range s.Members {
-		if failedOver[m.Name] = m.Membership != cluster.Active; failedOver[m.Name] {
+		switch buckets := conditions.BucketsOn(s, m.Name); {
+		case m.Membership == cluster.Active:
+		case buckets != nil:
+			r.add(findingf(Note, "%s was failed over, but still has copies of %s", m.Name, advice.Buckets(buckets)))
+		default:
+			failedOver[m.Name] = true
 			r.add(findingf(Note, "%s was failed over", m.Name))
 		}
 	}

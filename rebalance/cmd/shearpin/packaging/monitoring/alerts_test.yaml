@@ -399,6 +399,8 @@ tests:
   - input_series:
       - {series: 'shearpin_auto_failover_refused{reason="maintenance"}', values: 1x90}
       - {series: 'shearpin_auto_failover_refused{reason="no_copy"}', values: _x30 1x60}
+      - {series: 'shearpin_auto_failover_waiting{bucket="cache"}', values: _x30 1x60}
+      - {series: 'shearpin_auto_failover_waiting{bucket="orders",instance="another cluster"}', values: _x30 1x60}
     alert_rule_test:
       - {alertname: ShearpinAutoFailoverRefused, eval_time: 12m}
       - {alertname: ShearpinAutoFailoverRefused, eval_time: 29m}
@@ -408,7 +410,7 @@ tests:
           - exp_labels: {severity: critical, reason: no_copy}
             exp_annotations:
               summary: 'Automatic failover is refused: no_copy'
-              description: Nodes are down, and a person has to decide. shearpin status says why.
+              description: Nodes are down, and a person has to decide. Bucket cache is waiting. shearpin status says why.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#refusals
   - input_series:
       - {series: 'shearpin_auto_failover_left', values: 1x30 0x60}

@@ -52,7 +52,10 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'Automatic failover is refused: {{ $labels.reason }}'
-          description: Nodes are down, and a person has to decide. shearpin status says why.
+          description: >-
+            Nodes are down, and a person has to decide.
+            {{ range printf "shearpin_auto_failover_waiting{job=%q,instance=%q}" $labels.job $labels.instance | query | sortByLabel "bucket" -}}
+            Bucket {{ .Labels.bucket }} is waiting. {{ end }}shearpin status says why.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/auto-failover.md#refusals
       - alert: ShearpinNoAutoFailoversLeft
         expr: shearpin_auto_failover_left == 0

@@ -1,0 +1,128 @@
+package autofailover
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/failover"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// A failover is decided bucket by bucket. A node is failed over if any of its buckets is safe. The
+// other buckets wait for the node: they keep their maps, and are checked again while it is down.
+//
+// The unit isn't the vbucket, because the node would stay a server of a bucket that is split, and
+// that bucket could be neither rebuilt nor rebalanced.
+
+// plan says what the failover of some nodes does to each bucket.
+type plan struct {
+	// nodes are failed over. They lack the nodes that all their buckets have to wait for.
+	nodes []string
+	scope failover.Scope
+	// waiting says why the other buckets of the nodes have to wait.
+	waiting waitingBuckets
+}
+
+// plan divides the buckets of some nodes. refused has the reasons that querying the copies has
+// found, and is nil before that.
+func (f *facts) plan(nodes []string, refused map[string]error) plan {
+	p := plan{scope: failover.Scope{}, waiting: waitingBuckets{}}
+	var left, awaited []string
+	for _, doc := range f.Buckets {
+		spared := lists.Exclude(f.AwaitedBy(doc, f.FailedOver), lists.Intersect(nodes, f.names(node.down))...)
+		leaving := lists.Keep(lists.Exclude(nodes, spared...), func(name string) bool { return catalog.Needs(doc, name) })
+		if leaving == nil {
+			continue
+		}
+		part := failover.Part{Nodes: lists.Exclude(lists.Union(leaving, f.FailedOver), spared...)}
+		part.Emptied = slices.Contains(f.Ephemeral, doc.Name) &&
+			!slices.ContainsFunc(part.Nodes, func(name string) bool { return catalog.Needs(doc, name) && !f.member(name).Exited })
+		if err := cmp.Or(f.otherCopies(doc, leaving, part), refused[doc.Name]); err != nil {
+			p.waiting[doc.Name], awaited = err, lists.Union(awaited, leaving)
+		} else {
+			p.scope[doc.Name], left = part, lists.Union(left, leaving)
+		}
+	}
+	p.nodes = lists.Exclude(nodes, lists.Exclude(awaited, left...)...)
+	return p
+}
+
+// refusal returns why no node can be failed over, or nil.
+func (p plan) refusal() error {
+	if len(p.nodes) == 0 {
+		return p.waiting
+	}
+	return nil
+}
+
+// isWithin reports whether the plan only does what an earlier one would have done.
+func (p plan) isWithin(earlier plan) bool {
+	for bucket, part := range p.scope {
+		if !reflect.DeepEqual(part, earlier.scope[bucket]) {
+			return false
+		}
+	}
+	return true
+}
+
+// otherCopies refuses the failover of a bucket unless each vbucket on the nodes has other copies,
+// and all of them are up.
+func (f *facts) otherCopies(doc store.BucketDoc, nodes []string, part failover.Part) error {
+	up, gone := f.names(node.up), lists.Union(nodes, lists.Intersect(f.Unfinished, part.Nodes))
+	readable := f.names(func(n node) bool { return n.State == cluster.NodeUp })
+	full := f.names(func(n node) bool { return n.IsFullFor(doc.Name) })
+	var silent, successors []string
+	for vb, chain := range doc.Map {
+		if !slices.ContainsFunc(nodes, chain.Contains) {
+			continue
+		}
+		left := lists.Exclude(chain.Members(), gone...)
+		if len(left) == 0 && !part.Emptied {
+			return refuse(cluster.RefusedNoCopy, "no other node has a copy of vb %d of %q", vb, doc.Name)
+		}
+		silent = lists.Union(silent, lists.Exclude(left, up...))
+		// A node with a bad disk still serves reads.
+		if slices.Contains(readable, chain.Active()) && slices.Contains(nodes, chain.Active()) && len(lists.Exclude(left, full...)) == 0 {
+			successors = lists.Union(successors, left)
+		}
+	}
+	switch {
+	case len(successors) > 0:
+		return refuse(cluster.RefusedFull, "%s would take over, but can't take writes either", advice.And(successors))
+	case len(silent) > 0:
+		return refuse(cluster.RefusedCopiesSilent, "other copies are on nodes that are not up: %s", strings.Join(silent, ", "))
+	}
+	return nil
+}
+
+// waitingBuckets says why each of some buckets can't be failed over.
+type waitingBuckets map[string]error
+
+func (w waitingBuckets) names() []string { return slices.Sorted(maps.Keys(w)) }
+
+// precedence decides which reason a refusal gives if the buckets have different ones.
+var precedence = []cluster.AutoFailoverRefusal{
+	cluster.RefusedNoCopy, cluster.RefusedFull, cluster.RefusedCopiesSilent, cluster.RefusedIncompleteCopy, cluster.RefusedStaleCopy,
+	cluster.RefusedDurableMajority, cluster.RefusedConflict, cluster.RefusedBusy, cluster.RefusedOther,
+}
+
+// Unwrap returns the reason that takes precedence.
+func (w waitingBuckets) Unwrap() error {
+	rank := func(bucket string) int { return slices.Index(precedence, kindOf(w[bucket])) }
+	return w[slices.MinFunc(w.names(), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })]
+}
+
+func (w waitingBuckets) Error() string {
+	reasons := []string{w.Unwrap().Error()}
+	for _, bucket := range w.names() {
+		reasons = append(reasons, w[bucket].Error())
+	}
+	return strings.Join(lists.Union(reasons), "; ")
+}
