@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -290,6 +291,7 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 	} else if request.Reason == ReasonDemand {
 		options.ConnectTimeout = commandConnectTimeout
 	}
+	options.Replaced = settings.NamesOf(j.Members.FailedOver())
 	report := janitorReport(bucket, j.Bucket(ctx, bucket, options))
 	for i, err := range report.Errs {
 		report.Errs[i] = j.Needed.ExplainFull(err)

@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -184,7 +185,8 @@ func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	}
 	var buckets sync.WaitGroup // in parallel, because a frozen engine delays each bucket
 	for _, doc := range docs {
-		buckets.Go(func() { d.demoteIn(ctx, doc, nodes) })
+		// In a bucket that has waited for it, a node's copies are up to the janitor and to moves.
+		buckets.Go(func() { d.demoteIn(ctx, doc, lists.Exclude(nodes, d.members.AwaitedBy(doc)...)) })
 	}
 	buckets.Wait()
 }

@@ -28,6 +28,8 @@ type Options struct {
 	Discard []string
 	// MustSave keeps these copies even if saving is not set up for their node.
 	MustSave bool
+	// Replaced is as in [Case].
+	Replaced []string
 	// ConnectTimeout is as in [workercmd.OpenStreams].
 	ConnectTimeout time.Duration
 }
@@ -197,6 +199,7 @@ func (l *poll) decideAll(ctx context.Context) []Decision {
 	decisions := make([]Decision, len(l.doc.Map))
 	l.decideEach(ctx, func(vb uint16) *Hold {
 		c := l.caseOf(vb)
+		c.Replaced = l.options.Replaced
 		c.Discard = l.options.Discard
 		decisions[vb] = Decide(c)
 		return decisions[vb].Hold

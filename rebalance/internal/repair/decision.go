@@ -232,8 +232,11 @@ func (v *view) mustBeContained(node string, chain vbmap.Chain) []string {
 }
 
 // decideSeveralActive keeps the active that has the data of all others. The others are only demoted for now: the next query shows
-// what clients have written to them since.
+// what clients have written to them since. A failover is not undone for the writes of a node that was cut off.
 func (v *view) decideSeveralActive(actives []string) (Decision, *Hold) {
+	if outdated := lists.Exclude(lists.Intersect(actives, v.replaced), v.members()...); len(outdated) > 0 && actives[0] == v.chain.Active() {
+		return Decision{Chain: v.chain, Again: true, Actions: []Action{{Node: outdated[0], State: mcbp.VBucketDead}}}, nil
+	}
 	kept, hold := v.pick(actives, actives)
 	switch {
 	case hold != nil:

@@ -22,9 +22,9 @@ import (
 
 // TestDecisions runs the cases in testdata: what is found of a vbucket, and what is decided. The commands:
 //
-//	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
+//	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [replaced=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap
-//	failover A map=(A, B) ... [still-fed=(B)]        A is failed over
+//	failover A map=(A, B) ... [still-fed=(B)] [emptied]    A is failed over
 //
 // The servers are A, B and C, and "-" is an undefined member. A node that is neither silent nor failed over has answered, and has no copy
 // unless one is given. A copy is a state and the high seqno, and any of these:
@@ -65,6 +65,10 @@ func newCase(t *testing.T, d *datadriven.TestData) FailoverCase {
 			c.FastForward = newChain(arg.Vals)
 		case "failed-over":
 			c.FailedOver = arg.Vals
+		case "replaced":
+			c.Replaced = arg.Vals
+		case "emptied":
+			c.Emptied = true
 		case "unfenced":
 			c.Unfenced = arg.Vals
 		case "silent":

@@ -23,6 +23,9 @@ type Case struct {
 	FailedOver []string
 	// Discard are nodes whose copies may be deleted even if they have data that others lack.
 	Discard []string
+	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get back
+	// a vbucket that another node has taken over.
+	Replaced []string
 	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced: their copies may still become
 	// active on their own.
 	Unfenced []string
@@ -44,6 +47,7 @@ type view struct {
 	fastForward vbmap.Chain
 	servers     []string
 	discard     []string
+	replaced    []string
 	unneeded    []string
 	replaceable []string
 	unsaved     []string
@@ -59,6 +63,7 @@ func newView(c Case) *view {
 		chain:       c.Chain.Without(c.FailedOver...),
 		fastForward: c.FastForward.Without(c.FailedOver...),
 		discard:     c.Discard,
+		replaced:    c.Replaced,
 		unneeded:    c.Unneeded,
 		replaceable: c.Replaceable,
 		unsaved:     c.Unsaved,
