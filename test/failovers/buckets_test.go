@@ -161,6 +161,7 @@ func TestConsentToALossDoesNotCoverAnotherNodesWaitingBucket(t *testing.T) {
 		w := newTwoBuckets(t, rebalance.Persistent)
 		w.Kill("n2")
 		before := w.awaitRebuild().Buckets[0].Map.Nodes
+		require.NoError(t, w.Cluster.EditNode(w.Ctx, "n2", rebalance.NodeEdit{Weight: new(2)}), "an edit doesn't end the wait")
 		for _, node := range []string{"n1", "n2"} {
 			_, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{node}})
 			var unsafe *rebalance.UnsafeFailover

@@ -89,6 +89,15 @@ func (h *Healing) EndReturn(node string) {
 	}
 }
 
+// CancelReturn ends a node's pending return after an operator's command, unless one of the buckets is
+// waiting for the node. The return is the only record of that.
+func (d *ClusterDocument) CancelReturn(node string, buckets ...store.BucketDoc) {
+	waits := func(doc store.BucketDoc) bool { return d.Healing.AwaitedBy(doc, []string{node}) != nil }
+	if i := d.index(node); i < 0 || d.Members[i].Membership == cluster.Active || !slices.ContainsFunc(buckets, waits) {
+		d.Healing.EndReturn(node)
+	}
+}
+
 // AddReturnStep adds a step to the last incident in which a node was failed over, unless that is its last step already.
 func (h *Healing) AddReturnStep(node string, at time.Time, text string) {
 	if i, steps := h.lastFailover(node); steps != nil && steps[len(steps)-1].Text != text {

@@ -100,7 +100,7 @@ func (j *Janitor) promote(ctx context.Context, bucket, node string, vbs ...uint1
 	if err := j.Members.WithdrawDiscard(ctx, lists.Exclude(doc.Servers, node)); err != nil {
 		return err
 	}
-	if err := j.Members.Change(ctx, func(d *catalog.ClusterDocument) error { d.Healing.EndReturn(node); return nil }); err != nil {
+	if err := j.Members.Change(ctx, func(d *catalog.ClusterDocument) error { d.CancelReturn(node, doc); return nil }); err != nil {
 		return err
 	}
 	answers, err := j.Workers.Query(ctx, doc.Name, doc.Servers)

@@ -20,7 +20,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
-	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // EditNodes implements Cluster.EditNodes.
@@ -43,7 +42,7 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 	}
 	var err error
 	if len(changes) == 0 {
-		err = c.saveNodes(ctx, edits, nil, nil)
+		err = c.saveNodes(ctx, edits, nil)
 	} else {
 		err = c.Exclusively(ctx, func(ctx context.Context) error { return c.changeAddresses(ctx, changes, edits) })
 	}
@@ -115,7 +114,11 @@ func applyEdit(e cluster.NodeEdit, n cluster.Node) cluster.Node {
 	return n
 }
 
-func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit, changes addressChanges, buckets []store.BucketDoc) error {
+func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEdit, changes addressChanges) error {
+	buckets, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
 	return c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		for _, m := range changes {
 			if m.leavesEngine() {
@@ -128,7 +131,7 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 				return err
 			}
 			doc.SetNode(i, applyEdit(edits[name], doc.Members[i].Node))
-			doc.Healing.EndReturn(name)
+			doc.CancelReturn(name, buckets...)
 		}
 		return nil
 	})
@@ -166,7 +169,7 @@ func (c *Control) changeAddresses(ctx context.Context, changes addressChanges, e
 		ending.Go(func() error { return c.stopReplications(ctx, m, buckets) })
 	}
 	if err = ending.Wait(); err == nil {
-		err = c.saveNodes(ctx, edits, changes, docs)
+		err = c.saveNodes(ctx, edits, changes)
 	}
 	if saved = err == nil; saved {
 		for _, m := range changes {

@@ -168,7 +168,11 @@ func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) er
 	}
 	docs, err := c.Buckets.List(ctx)
 	for _, doc := range docs {
-		if awaited := c.Members.AwaitedBy(doc); awaited != nil && (len(request.Buckets) == 0 || slices.Contains(request.Buckets, doc.Name)) {
+		awaited := c.Members.AwaitedBy(doc)
+		if len(request.Buckets) > 0 && !slices.Contains(request.Buckets, doc.Name) {
+			awaited = lists.Intersect(awaited, request.Remove)
+		}
+		if len(awaited) > 0 {
 			return fmt.Errorf("bucket %q still has copies on %s: %w",
 				doc.Name, awaited[0], &cluster.NotActiveError{Node: awaited[0], Membership: cluster.FailedOver})
 		}
