@@ -181,7 +181,7 @@ func (f *documentFlags) request(s streams, send func(context.Context, *kvclient.
 		return reportError(err, exitFailed, f.JSON, s)
 	}
 	item, err := send(ctx, bucket)
-	if errors.Is(err, mcbp.StatusKeyNotFound) && !errors.As(err, new(*kv.ConnectError)) && !errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		err = &client.Problem{Code: client.CodeNotFound, Text: fmt.Sprintf("bucket %q has no document %q", f.Bucket, f.Key)}
 	}
 	var m *kvclient.Map

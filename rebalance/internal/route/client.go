@@ -204,7 +204,7 @@ func gaveUp(ctx context.Context, what string, last error) error {
 	if last == nil || errors.Is(last, context.Cause(ctx)) {
 		return fmt.Errorf("%s: %w", what, context.Cause(ctx))
 	}
-	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), last)
+	return fmt.Errorf("%s: %w; the last answer: %w", what, context.Cause(ctx), hideNotFound(last))
 }
 
 // Attempt runs op on a node. If op fails without an answer, the error is an *[UnansweredError]. routed is the map that chose the

@@ -50,7 +50,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 			}
 		}
 		if hopeless {
-			return nil, last
+			return nil, hideNotFound(last)
 		}
 	}
 	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
