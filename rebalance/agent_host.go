@@ -20,6 +20,8 @@ type Agent struct {
 	host *nodeagent.Host
 	// config has the current settings for reaching nodes and authenticating managers.
 	config atomic.Pointer[AgentConfig]
+	// closing is set when Close begins.
+	closing atomic.Bool
 }
 
 // OpenAgent starts an agent. It does not wait for its node or for a manager, and changes nothing until a manager sends a command.
@@ -82,7 +84,10 @@ func (a *Agent) Reconfigure(config AgentConfig) (restart []string, err error) {
 // Close stops the replications into the node, and all other work of the agent. The node itself is not changed. Close returns when
 // everything has stopped, or when ctx is done. If the engine's service has been stopped, Close first waits up to 10 s until a manager knows that.
 // Afterwards, methods fail with [ErrClosed], and a second Close does nothing.
-func (a *Agent) Close(ctx context.Context) error { return a.host.Close(ctx) }
+func (a *Agent) Close(ctx context.Context) error {
+	a.closing.Store(true)
+	return a.host.Close(ctx)
+}
 
 // Addr is the host:port at which managers reach the agent.
 func (a *Agent) Addr() string { return a.host.Addr() }
@@ -92,7 +97,7 @@ func (a *Agent) Addr() string { return a.host.Addr() }
 func (a *Agent) Done() <-chan struct{} { return a.host.Root().Done() }
 
 // Err returns the error that stopped the agent. It is nil while the agent runs, and after [Agent.Close].
-func (a *Agent) Err() error { return whyEnded(a.host.Root()) }
+func (a *Agent) Err() error { return whyEnded(a.host.Root(), &a.closing) }
 
 // Tree returns the current supervision tree.
 func (a *Agent) Tree(ctx context.Context) (supervisor.Node, error) {

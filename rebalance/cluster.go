@@ -102,6 +102,10 @@ type Cluster struct {
 
 // Open starts managing a cluster. It resumes the buckets in the store: their replications start, and the janitor repairs
 // any differences from their maps. Open does not wait for the repairs, or for any node.
+//
+// Open refuses the store of a cluster that has neither [Config].Name nor any address in
+// [Config].Nodes. If Nodes gives a member a new address, Open spends a few seconds at most on the old
+// one, and fails with an *[AnotherEngineError] if the member's engine still answers there.
 func Open(ctx context.Context, config Config) (*Cluster, error) {
 	given := config.Limits
 	config, err := settings.Check(config)
@@ -113,7 +117,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 		own = store.NewMemory()
 		config.Store = own
 	}
-	documents, err := store.NewBuckets(ctx, config.Store)
+	documents, err := openStore(ctx, &config)
 	if err != nil {
 		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
 	}
@@ -379,15 +383,16 @@ func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node {
 func (c *Cluster) Done() <-chan struct{} { return c.root.Done() }
 
 // Err returns the error that stopped the manager. It is nil while the manager runs, and after [Cluster.Close].
-func (c *Cluster) Err() error { return whyEnded(c.root) }
+func (c *Cluster) Err() error { return whyEnded(c.root, &c.calls.closing) }
 
 // Throttle returns the current throttle.
 func (c *Cluster) Throttle() Throttle { return *c.throttle.Load() }
 
-// whyEnded returns why a supervision tree has ended: nil if it has not, or was closed.
-func whyEnded(root *actors.PID) error {
+// whyEnded returns why a supervision tree has ended: nil if it has not, or was closed. A Close
+// whose context ends kills the tree.
+func whyEnded(root *actors.PID, closing *atomic.Bool) error {
 	reason := root.Reason()
-	if reason == actors.Shutdown { //nolint:errorlint // a supervisor that gave up shuts down too, and says why
+	if reason == actors.Shutdown || reason == actors.Killed && closing.Load() { //nolint:errorlint // a supervisor that gave up shuts down too, and says why
 		return nil
 	}
 	return reason

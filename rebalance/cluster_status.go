@@ -2,6 +2,7 @@ package rebalance
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -51,7 +52,12 @@ func (c *Cluster) ReplicationStates(ctx context.Context) []ReplicationRecord {
 // NodeStats reads one group of a bucket's statistics from a node, and passes every entry to the callback. The keys are the engine's own. NodeStats
 // waits at most Limits.Query.
 func (c *Cluster) NodeStats(ctx context.Context, node, bucket, group string, each func(key, value string)) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.nodes.Stats(ctx, node, bucket, group, each) })
+	return c.do(ctx, func(ctx context.Context) error {
+		if each == nil {
+			return errors.New("rebalance: the callback for the statistics is nil")
+		}
+		return c.nodes.Stats(ctx, node, bucket, group, each)
+	})
 }
 
 // Status describes the cluster. It reads the store but queries no node or process, so it returns even while nodes hang.

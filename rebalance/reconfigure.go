@@ -98,7 +98,7 @@ func (c *Cluster) setAccess(config Config) error {
 
 // followNodes adds and changes members to match a configuration. Changes that are refused are tried again the next time.
 func (c *Cluster) followNodes(ctx context.Context, config Config) error {
-	if len(config.Nodes) == 0 {
+	if len(config.Nodes) == 0 || config.NodesOnlySeed {
 		return nil
 	}
 	doc, _, err := c.members.Read(ctx)

@@ -27,6 +27,9 @@ type Config struct {
 	// KeepRemoved keeps a node out of the cluster after rebalance.Cluster.RemoveNode, even if Nodes still lists it, until its entry in Nodes changes.
 	// Without KeepRemoved, such nodes are added again.
 	KeepRemoved bool
+	// NodesOnlySeed ignores Nodes once the store has had a bucket, and in rebalance.Cluster.Reconfigure.
+	// Set it if there are standby managers, whose Nodes may be outdated by the time that they lead.
+	NodesOnlySeed bool
 	// DiskSpace is how many bytes each node has for the files of its buckets, by node name. It is needed to check for room on real engines
 	// whose agents don't measure their disks. If there is a measurement too, the lower figure counts.
 	DiskSpace map[string]int64

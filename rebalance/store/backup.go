@@ -50,6 +50,9 @@ var ErrNotEmpty = errors.New("store: not empty")
 
 // Backup writes a consistent snapshot of the whole store to w. The store may be in use.
 func Backup(ctx context.Context, s Store, w io.Writer) error {
+	if w == nil {
+		return errors.New("store: the writer for the backup is nil")
+	}
 	entries, err := s.List(ctx, "")
 	if err != nil {
 		return err
@@ -155,6 +158,9 @@ func RemoveUnfinished(ctx context.Context, s Store) error {
 }
 
 func readBackup(r io.Reader) (entries []Entry, err error) {
+	if r == nil {
+		return nil, errors.New("store: the reader of the backup is nil")
+	}
 	sum := sha256.New()
 	// Mail, editors and file transfers may have added a byte-order mark, changed the line ends, or made it UTF-16.
 	lines := bufio.NewReader(transform.NewReader(r, unicode.BOMOverride(transform.Nop)))

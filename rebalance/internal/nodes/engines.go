@@ -409,6 +409,6 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 		}
 	}
 	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), but the configuration has neither this name nor these nodes. "+
-		"Check the \"store\" or \"etcd.prefix\" setting; if this is the right store, set `name: %[2]q` in the configuration",
+		"Check the store's path or etcd prefix; if this is the right store, set `name: %[2]q` in the configuration",
 		ErrForeignStore, is.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
 }

@@ -89,7 +89,7 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	verdict, err := facts.decide()
 	if verdict == probeOldAddress {
 		there, _ := c.engineAt(ctx, probeTimeout, trial, from.Addr)
-		facts.probed, facts.oldRuns = true, there == facts.oldID
+		facts.probed, facts.oldRuns = true, there.Engine == facts.oldID
 		verdict, err = facts.decide()
 	}
 	change.sameEngine = verdict == sameEngine
@@ -126,7 +126,7 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 		switch {
 		case err != nil:
 			silent[addr] = err
-		case is.Engine == "" || is.Engine == there:
+		case is.Engine == "" || is.Engine == there.Engine:
 		case node.Agent != "" && addr == node.Addr:
 			return "its agent is connected to a different KV engine", silent
 		default:
@@ -136,8 +136,22 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 	return "", silent
 }
 
-// engineAt returns the ID of the engine at an address, or "". It asks through the node's agent if there is one.
-func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (string, error) {
+// RefuseLiveEngine refuses a member's new address if the cluster's engine still answers at the old
+// one, unless both lead to that engine. It changes no node.
+func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, addr string) error {
+	old, _ := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, member.SystemAddr()) // the caller vouches for a silent address
+	if old.ClusterUUID != c.Engines.Identity.Load().UUID {
+		return ctx.Err()
+	}
+	there, err := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, addr)
+	if there.Engine == old.Engine {
+		return nil
+	}
+	return errors.Join(&cluster.AnotherEngineError{Node: member.Name, Addr: addr, Why: "the node still answers at " + member.Addr}, err)
+}
+
+// engineAt returns the identity of the engine at an address, if it has one. It asks through the node's agent if there is one.
+func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node cluster.Node, addr string) (publish.Identity, error) {
 	text, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) ([]byte, error) {
 		if node.Agent != "" {
 			return engine.ListAt(ctx, c.Router.Remote.Call, node.Name, addr)
@@ -148,7 +162,7 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 	})
 	var there publish.Identity
 	_ = json.Unmarshal(text, &there) // an answer that doesn't parse has no ID
-	return there.Engine, err
+	return there, err
 }
 
 // checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be started later. But if only the system

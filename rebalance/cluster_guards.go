@@ -1,0 +1,83 @@
+package rebalance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/supervisor"
+)
+
+// The engine at a member's former address is demoted, so a configuration that is outdated, or meant
+// for another cluster, could take a working cluster offline. This file checks it before it is stored.
+
+// openStore opens the buckets in a configuration's store, unless the two don't belong together. It
+// drops config.Nodes if they only seed the store.
+func openStore(ctx context.Context, config *Config) (*store.Buckets, error) {
+	if config.Name != "" && len(config.Nodes) > 0 { // otherwise the caller may only be renaming the cluster, or adding nodes
+		if err := nodes.CheckOwner(ctx, config.Store, config.Name, config.Nodes); err != nil {
+			return nil, fmt.Errorf("rebalance: %w", err)
+		}
+	}
+	documents, err := store.NewBuckets(ctx, config.Store)
+	if err != nil {
+		return nil, err
+	}
+	if config.NodesOnlySeed {
+		if untouched, err := store.Untouched(ctx, config.Store); !untouched {
+			config.Nodes = nil
+			return documents, err
+		}
+	}
+	return documents, checkNewAddresses(ctx, *config, documents)
+}
+
+// checkNewAddresses refuses a configuration that takes a member away from its running engine.
+func checkNewAddresses(ctx context.Context, config Config, documents *store.Buckets) error {
+	doc, revision, err := catalog.NewMembers(config).Read(ctx)
+	if err != nil {
+		return err
+	}
+	_, changed := doc.Diff(config.Nodes, config.KeepRemoved)
+	moves := map[Node]string{}
+	for _, member := range doc.Members {
+		i := slices.IndexFunc(changed, func(n Node) bool { return n.Name == member.Name })
+		// If members swap addresses, the janitor tells their engines apart by their copies.
+		if i >= 0 && !slices.ContainsFunc(changed, func(n Node) bool { return n.Addr == member.Addr }) {
+			moves[member.Node] = changed[i].Addr
+		}
+	}
+	if len(moves) == 0 {
+		return nil
+	}
+	// Only the agents may be able to log in, so this needs a manager with the stored members.
+	config.Name, config.Metrics, config.ActorSystem = "", nil, nil
+	c := newCluster(config, documents, (*Cluster).sockets)
+	c.members.Follow(doc, revision)
+	defer c.leadership.PendingWrites.Wait()
+	return errors.Join(c.refuseLiveEngines(ctx, moves), c.system.Close(ctx))
+}
+
+// refuseLiveEngines takes the new addresses of some members. It connects to their agents, and starts
+// no process that could change a node.
+func (c *Cluster) refuseLiveEngines(ctx context.Context, moves map[Node]string) error {
+	if err := errors.Join(c.nodes.Engines.Load(ctx), c.takeTerm(ctx)); err != nil {
+		return err
+	}
+	root, err := c.system.Start(ctx, supervisor.New(supervisor.Spec{Name: "cluster", Log: c.log, Children: c.router.Children()}))
+	if err != nil {
+		return err
+	}
+	var checks errgroup.Group
+	for member, addr := range moves {
+		checks.Go(func() error { return c.control.RefuseLiveEngine(ctx, member, addr) })
+	}
+	return errors.Join(checks.Wait(), root.Stop(ctx, actors.Shutdown))
+}

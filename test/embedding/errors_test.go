@@ -1,0 +1,62 @@
+package embedding
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// An engine that restarts while its manager is away has no bucket, and says so with the same status.
+func TestAMissingBucketIsNotAMissingDocument(t *testing.T) {
+	onSite(t, false, func(t *testing.T, s *site) {
+		s.closedProd()
+		connected := s.client("n0")
+		s.requireValue(connected, "prod")
+		for _, m := range s.machines {
+			m.engine.Kill()
+			require.NoError(t, m.engine.Restart())
+		}
+		for _, client := range []*kvclient.Client{connected, s.client("n0")} {
+			_, err := client.Get(s.ctx, "0")
+			for _, err := range []error{err, client.Delete(s.ctx, "0", 0)} {
+				assert.NotErrorIs(t, err, mcbp.StatusKeyNotFound)
+				assert.NotErrorAs(t, err, new(*kv.StatusError))
+				assert.ErrorIs(t, err, context.DeadlineExceeded)
+				assert.ErrorAs(t, err, new(*kv.ConnectError))
+			}
+		}
+	})
+}
+
+func TestACloseThatRunsOutOfTimeIsNoCrash(t *testing.T) {
+	onSite(t, true, func(t *testing.T, s *site) {
+		c, agent := s.cluster("n0", "n1"), s.machines["n0"].agent
+		ended, cancel := context.WithCancel(s.ctx)
+		cancel()
+		_, _ = c.Close(ended), agent.Close(ended) // they may or may not have had to wait
+		<-c.Done()
+		<-agent.Done()
+		assert.NoError(t, c.Err())
+		assert.NoError(t, agent.Err())
+	})
+}
+
+func TestANilArgumentIsAnError(t *testing.T) {
+	onSite(t, false, func(t *testing.T, s *site) {
+		c := s.cluster("n0", "n1")
+		for _, call := range []func() error{
+			func() error { return c.Backup(s.ctx, nil) },
+			func() error { return c.NodeStats(s.ctx, "n0", bucket, "", nil) },
+			func() error { return store.Restore(s.ctx, nil, s.store) },
+		} {
+			assert.NotPanics(t, func() { assert.ErrorContains(t, call(), "is nil") })
+		}
+	})
+}
