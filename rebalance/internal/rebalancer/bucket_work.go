@@ -128,6 +128,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
 	if refusal == nil {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
+		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
 		return w.Janitor.Recreating(ctx, target)
 	}
 	// Nothing has moved. If the target stayed in the store, the janitor would mistake the kept copies for parts of unfinished moves.
