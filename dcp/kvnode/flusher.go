@@ -162,7 +162,18 @@ func (w *flusher) last() error {
 			return err
 		}
 	}
-	return w.file.SetClean(true)
+	if err := w.setClean(true); err != nil && !disk.IsFull(err) { // as in engines, the stop then counts as a crash
+		return err
+	}
+	return nil
+}
+
+// setClean records in the file whether the node was stopped cleanly.
+func (w *flusher) setClean(clean bool) error {
+	if err := w.b.node.diskError(w.b.name); err != nil {
+		return err
+	}
+	return w.file.SetClean(clean)
 }
 
 // flight is a batch being written, and its copy; nil if the batch drops one.

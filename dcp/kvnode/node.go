@@ -596,7 +596,7 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 // reopen returns what the disk has of a bucket that is being created; nil if there is nothing. The number of vbuckets
 // stays as it was; whether clients are let in is decided anew by each creation.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
-	if n.disk == nil || !n.opts.BucketsOnDemand || created.ephemeral {
+	if n.disk == nil || created.ephemeral {
 		return nil, nil
 	}
 	path := n.disk.Path(created.name)
@@ -686,6 +686,9 @@ func (b *bucket) closeFile(flush bool) error {
 func (b *bucket) removeFile() error {
 	if b.flusher == nil {
 		return nil
+	}
+	if b.keepsFile() {
+		return b.closeFile(false)
 	}
 	return errors.Join(b.closeFile(false), b.node.disk.Remove(b.flusher.file.Path()))
 }

@@ -6,12 +6,26 @@ import "github.com/shearpin/shearpin/dcp/mcbp"
 // touch and delete the documents that exist, and documents still expire. Touches, deletions and expiry take new seqnos.
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
+	if f.Opcode() == mcbp.OpEnableTraffic && b.refusesAdmission() {
+		return c.explained(c.answer(f, mcbp.StatusInternalError), "the warm-up had write failures, so the bucket must be loaded again")
+	}
 	b.traffic.Store(f.Opcode() == mcbp.OpEnableTraffic)
 	b.shutOut.Store(false)
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
 func (b *bucket) degraded() bool { return !b.traffic.Load() }
+
+func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
+
+// keepsFile reports whether DELETE_BUCKET only unloads the bucket. Engines always keep the files.
+// The node only does so if the bucket has copies that need another load.
+func (b *bucket) keepsFile() bool {
+	for range b.copies() {
+		return b.refusesAdmission()
+	}
+	return false
+}
 
 // shutsOut reports whether a request is refused because the node has loaded a former standalone bucket by itself. An engine would have no bucket
 // until a manager creates it, and the vbuckets may have moved while the node was down.

@@ -32,6 +32,9 @@ type warmup struct {
 	// clean means that the node was stopped cleanly, shortened that the newest writes may be missing.
 	clean     bool
 	shortened error
+	// unsaved means that it couldn't write the copies' states. As in engines, the bucket then
+	// refuses ENABLE_TRAFFIC until it is loaded again.
+	unsaved atomic.Bool
 
 	// reading lets one reader at a time wait for a disk with a limited rate. With a mutex, virtual time would stand still meanwhile.
 	reading chan struct{}
@@ -112,10 +115,19 @@ func (b *bucket) warmUp() {
 	if w.damaged != nil {
 		b.node.log.Error("vbuckets_damaged", "bucket", b.name, "vbs", w.damaged.VBuckets, "set_aside_as", w.damaged.File, "err", w.damaged.Cause)
 	}
+	select { // a write that was repeated until it succeeded doesn't count
+	case <-b.flusher.failed:
+	default:
+	}
+	for range b.copies() { // engines write the state of every copy, not only of actives
+		w.unsaved.Store(b.degraded() && b.node.diskError(b.name) != nil)
+		break
+	}
 	go b.flusher.run()
 	select { // engines have their new failover entries on disk before anybody sees them
 	case <-b.flusher.barrier():
 	case <-b.flusher.failed:
+		w.unsaved.Store(b.degraded())
 	case <-w.quit:
 	}
 	b.node.log.Info("warmup_finished", "bucket", b.name, "documents", w.loaded.Load(), "took", w.took)
@@ -227,7 +239,7 @@ func (b *bucket) openForWriting(w *warmup) error {
 		if !errors.As(err, &corrupt) {
 			for range 2 { // write twice, because bbolt falls back to the previous transaction if the newest meta page is damaged
 				if err == nil && w.clean {
-					err = b.flusher.retry(w.quit, func() error { return w.file.SetClean(false) })
+					err = b.flusher.retry(w.quit, func() error { return b.flusher.setClean(false) })
 				}
 			}
 			return err
