@@ -207,6 +207,12 @@ func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	assert.EqualValues(t, 15, b.copyOf(3).HighSeqno)
 	assert.Equal(t, []uint64{5, 5, 0}, b.branches(3))
 	assert.Equal(t, "5", b.stat("checkpoint", "vb_3:id_1:snap_start"))
+	assert.Equal(t, "5", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
+	assert.EqualValues(t, 15, b.copyOf(3).PersistedSeqno)
+	b.admit()
+	b.fill(3, 1)
+	b.persist(3)
+	assert.Equal(t, "16", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
 }
 
 // A prepare on disk counts for the new branch. It commits before admission, as soon as the topology from disk has a majority for it.

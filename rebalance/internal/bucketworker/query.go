@@ -41,7 +41,7 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 	answer := a.answers.next(infos, status, func(vb uint16, complete uint64) time.Duration { return a.positions.lag(now, vb, complete) })
 	answer.Admits, answer.Load, answer.Heard, answer.Silent = admits, load, minutesSince(heard, now), silentSince(heard, now)
 	if !admits && load != "" {
-		answer.Loaded, err = engineconn.LoadedSeqnos(ctx, node, func(vb uint16) bool { return infos[vb].State == mcbp.VBucketActive })
+		answer.Loaded, err = engineconn.LoadedSeqnos(ctx, node, infos)
 	}
 	return answer, err
 }

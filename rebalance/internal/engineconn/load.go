@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
 // An engine loads a bucket from its files at each start, and may have lost changes by then. So every load gets an ID, which the engine keeps
@@ -57,12 +58,12 @@ func PinLoad(ctx context.Context, bucket KV, wanted string) (KV, error) {
 }
 
 // LoadedSeqnos returns the seqno that each active copy had in its file: the start of its first checkpoint. The seqno is 0 if so much has changed since
-// that this checkpoint is gone. It returns nil if the engine doesn't list its checkpoints.
-func LoadedSeqnos(ctx context.Context, bucket KV, isActive func(vb uint16) bool) (loaded map[uint16]uint64, err error) {
+// that this checkpoint is gone. It returns nil if the engine doesn't list its checkpoints. copies is an earlier reading.
+func LoadedSeqnos(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo) (loaded map[uint16]uint64, err error) {
 	err = bucket.Stats(ctx, "checkpoint", func(key, value string) {
 		number, name, _ := strings.Cut(strings.TrimPrefix(key, "vb_"), ":")
 		vb, err := strconv.ParseUint(number, 10, 16)
-		if err != nil || !strings.HasSuffix(name, ":snap_start") || !isActive(uint16(vb)) {
+		if err != nil || !strings.HasSuffix(name, ":snap_start") || copies[uint16(vb)].State != mcbp.VBucketActive {
 			return
 		}
 		if loaded == nil {
@@ -74,8 +75,31 @@ func LoadedSeqnos(ctx context.Context, bucket KV, isActive func(vb uint16) bool)
 		}
 		loaded[uint16(vb)] = max(loaded[uint16(vb)], seqno)
 	})
+	if err == nil {
+		err = correctInsideSnapshots(ctx, bucket, copies, loaded)
+	}
 	if NotOffered(err) {
 		err = nil
 	}
 	return loaded, err
+}
+
+// correctInsideSnapshots is for copies that were promoted inside a snapshot, and have taken no write
+// since. Their first checkpoint starts where that snapshot does, which would look like a loss. An
+// active's first write to disk ends the snapshot, so until then its file is as it was loaded.
+func correctInsideSnapshots(ctx context.Context, bucket KV, copies map[uint16]kv.VBucketInfo, loaded map[uint16]uint64) error {
+	suspects := map[string]uint16{}
+	for vb, seqno := range loaded {
+		if seqno < copies[vb].PersistedSeqno {
+			suspects["vb_"+strconv.Itoa(int(vb))+":last_persisted_snap_start"] = vb
+		}
+	}
+	if len(suspects) == 0 {
+		return nil
+	}
+	return bucket.Stats(ctx, "vbucket-seqno", func(key, value string) {
+		if vb, ok := suspects[key]; ok && value == strconv.FormatUint(loaded[vb], 10) {
+			loaded[vb] = copies[vb].PersistedSeqno
+		}
+	})
 }
