@@ -46,6 +46,9 @@
 //     so it can acknowledge no durable write that needs a replica. A repair's commands name the load that they rely on, and so does the end of
 //     a failover's write block. A restarted active is compared by what it had in its file: see unadmitted.go. If it has both lost changes and
 //     made new ones, a replica replaces it under steps 6 to 8.
+//     A copy whose files may have been put back counts as having forgotten until the others show
+//     that they have no more: see unchanged.go. A load that refuses admission for good has
+//     acknowledged nothing, so it may be ended as in a crash: see refused.go.
 //  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no survivor is in sync: [Tracker.Lacks].
 //     Otherwise each write is on one of the survivors.
 //  7. The survivors' streams from the old active end before their copies are compared, so it can't acknowledge another write. The new active
@@ -81,10 +84,12 @@
 //   - A load keeps the ID that it was given: TestEachLoadHasTheUUIDOfItsCreation.
 //   - A load refuses stores until it is admitted, but still changes: TestARestartedNodeBringsItsActivesBackAndStoresNothing,
 //     TestEveryCommandInEveryState and TestDocumentsExpireBeforeAdmission.
+//   - A warm-up that can't write rules out admission: TestALoadOnAFullDiskIsNeverAdmitted.
 //   - A crash gives each active a new branch, and a clean stop doesn't: TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.
 //   - A stop leaves nothing of an ephemeral bucket: TestAnEphemeralBucketIsEmptyAfterARestart.
-//   - The first checkpoint shows what an active had in its file: TestTheFirstCheckpointStartsWhereAnActiveWasLoaded. It shows less, which is on the
-//     safe side, if the copy was promoted inside a snapshot: TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne.
+//   - The first checkpoint shows what an active had in its file: TestTheFirstCheckpointStartsWhereAnActiveWasLoaded. If the copy was
+//     promoted inside a snapshot, it shows less, and the disk shows the rest until the next write:
+//     TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne.
 //   - A new active commits what it inherits while it has a majority: TestAPromotedCopyCommitsTheWritesThatItInherits and
 //     TestAnInheritedWriteIsLostIfTheTopologyLosesItsMajority.
 //   - The streams of an earlier epoch can be ended: TestAConnectionNameIsTakenOver and TestClosingTheConnectionStopsATakeover.

@@ -19,6 +19,8 @@ import (
 //	behind          behind        forgot      in sync
 //	forgot          forgot        forgot      in sync
 //
+// A copy that is only suspected of having lost data leaves "forgot" once it is cleared: see unchanged.go.
+//
 // Between polls, a copy that joins a chain or may be rolled back goes to "forgot". A copy that a move has built goes to "in sync", and so does one
 // that is made active: what it lacks is recorded as a loss.
 
@@ -28,6 +30,8 @@ type Gap struct {
 	Since time.Time
 	// Forgot means that the copy may even lack durable writes that it has confirmed: its engine was killed or given older files, or it is new.
 	Forgot bool
+	// Undecided means that Forgot only holds until the other copies have answered: see unchanged.go.
+	Undecided bool
 	// Excluded means that the replica is not a voter. A failover needn't wait for it, and may lose changes that only it has.
 	Excluded bool
 }
@@ -138,7 +142,7 @@ func (t *Tracker) Observe(in Poll) {
 		if known && p.restarts[name] != none && answer.Load != "" && !answer.Admits {
 			t.noteUnadmitted(p, name)
 		}
-		p.suspect = p.suspect || p.restarts[name] == killed && (known && admitted || !known && len(answer.Copies) > 0)
+		p.suspect = p.suspect || p.restarts[name].mayBeCrash() && (known && admitted || !known && len(answer.Copies) > 0)
 		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
 	}
 	for _, name := range p.Map.Nodes() {
@@ -237,6 +241,10 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 	}
 	_, activeBehind := p.before[Key{c.VB, c.active}]
 	lagging := c.Node != c.active && t.lagging(p, c)
+	restart := intact
+	if p.answered(c.Node) {
+		restart = t.judgeRestart(p, c.Key, chain)
+	}
 	switch {
 	case p.fed(c) && t.reached(p, c) && !lagging && !activeBehind:
 		return Gap{}, false
@@ -244,8 +252,12 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
-	case p.answered(c.Node) && (p.forgot(c.Key, chain) || t.overtaken(p, c.Key, chain)):
-		return Gap{Since: since, Forgot: true, Excluded: gap.Excluded}, true
+	case restart != intact:
+		// The other copies can't close a gap that has another cause.
+		waits := restart == undecided && (!behind || gap.Undecided || !gap.Forgot && c.Node != c.active)
+		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
+	case gap.Undecided && p.answered(c.Node): // a replica still has to show that it has caught up
+		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
 	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.fed(c)):
 		return Gap{Since: since}, true
 	}

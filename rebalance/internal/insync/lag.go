@@ -68,6 +68,7 @@ func (t *Tracker) takeSnapshots(p *poll) {
 // Admitted records that a restarted node lets clients in from now on.
 func (t *Tracker) Admitted(name string, now time.Time) {
 	t.node(name).snapshots = []snapshot{{at: now}} // clients have written nothing yet
+	t.ForgetRefusal(name)
 }
 
 // LastHeard records when a node last sent something before it went down. The time may be zero.
@@ -173,7 +174,7 @@ func (t *Tracker) provedUntil(p *poll, c member) time.Time {
 // agent, because the link to the replica may have hung earlier. Without such a witness, lostAt assumes now.
 //
 // judged means that the stored gaps are complete: the previous manager saw the active go down while the replica was answering, and
-// nobody has heard from the active since.
+// nobody has heard from the active since. They are also complete if the active has refused admission.
 func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 	if serving := t.node(c.active).serving; !serving.IsZero() {
 		return earlier(serving, now), false
@@ -185,6 +186,7 @@ func (t *Tracker) lostAt(now time.Time, c member) (at time.Time, judged bool) {
 		}
 	}
 	judged = t.node(c.active).goneAtHandover && !t.node(c.Node).goneAtHandover && at.Sub(t.handover) <= maxLag
+	judged = judged || t.isShutSinceRefusal(c.active) && !t.silent[c.Node]
 	if !witnessed {
 		at = now
 	}

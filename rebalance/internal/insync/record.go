@@ -42,6 +42,8 @@ type group struct {
 	Node   string    `json:"node"`
 	Since  time.Time `json:"since,omitzero"`
 	Forgot bool      `json:"forgot,omitempty"`
+	// Older releases drop Undecided, which leaves Forgot.
+	Undecided bool `json:"undecided,omitempty"`
 	// Early releases wrote "covered" and "sealed" instead, which prove nothing and are ignored.
 	Excluded bool `json:"fenced,omitempty"`
 	// VBuckets are inclusive ranges.
@@ -96,7 +98,8 @@ func grouped(gaps map[Key]Gap) (groups []group) {
 	for _, key := range slices.SortedFunc(maps.Keys(gaps), func(a, b Key) int { return cmp.Or(cmp.Compare(a.Node, b.Node), cmp.Compare(a.VB, b.VB)) }) {
 		like := groupKey{key.Node, gaps[key]}
 		if _, known := index[like]; !known {
-			index[like], groups = len(groups), append(groups, group{Node: key.Node, Since: like.Since, Forgot: like.Forgot, Excluded: like.Excluded})
+			index[like] = len(groups)
+			groups = append(groups, group{Node: key.Node, Since: like.Since, Forgot: like.Forgot, Undecided: like.Undecided, Excluded: like.Excluded})
 		}
 		g := &groups[index[like]]
 		if n := len(g.VBuckets); n > 0 && g.VBuckets[n-1][1]+1 == key.VB {
@@ -113,7 +116,7 @@ func ungrouped(groups []group) map[Key]Gap {
 	for _, g := range groups {
 		for _, part := range g.VBuckets {
 			for vb := int(part[0]); vb <= int(part[1]); vb++ {
-				gaps[Key{uint16(vb), g.Node}] = Gap{Since: g.Since, Forgot: g.Forgot, Excluded: g.Excluded}
+				gaps[Key{uint16(vb), g.Node}] = Gap{Since: g.Since, Forgot: g.Forgot, Undecided: g.Undecided, Excluded: g.Excluded}
 			}
 		}
 	}

@@ -6,9 +6,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
-	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // An engine that is restarted has only what is in its files. The ID of its load shows the restart. This file decides whether the stop before it is
@@ -22,6 +20,8 @@ type load struct {
 	Admitted bool `json:"admitted,omitempty"`
 	// Emptied means that a flush has emptied the node's copies while it refused clients, so that its next load has nothing to forget.
 	Emptied bool `json:"emptied,omitempty"`
+	// Refused is the ID of the last load that has refused admission, until another one is admitted.
+	Refused string `json:"refused,omitempty"`
 }
 
 // trace sums up a node's copies. After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean stop. The sums
@@ -94,6 +94,9 @@ const (
 	// unchanged means that the stop was clean, and that the engine has the same data as at its previous start. Either nobody has written to it since,
 	// or its files were restored from a copy made at that time.
 	unchanged
+	// unproved means that the node has no active, so that a clean stop looks like a crash. It has no
+	// less data than before.
+	unproved
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
 	// stillRefusing is the fallback for a load without an ID that has refused clients since the last poll. It may have been killed again. But its actives
@@ -124,12 +127,16 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	case t.sameLoad(name, answer), before.Emptied:
 	case was.Addr != "" && is.Addr != was.Addr:
 		found = killed
+	case noLess && t.HasRefused(name): // it had nothing but its files
+		found = clean
 	case noLess && is.Branches != 0 && is.Branches == was.Branches && !t.hasOlderFiles(name, answer):
 		if found = clean; loaded.Written == was.Started && !t.neverAdmitted(name) {
 			found = unchanged
 		}
 	case noLess && answer.Load == "" && t.neverAdmitted(name):
 		found = stillRefusing
+	case noLess && is.Branches == 0 && was.Branches == 0 && before.ID != "":
+		found = unproved
 	default:
 		found = killed
 	}
@@ -137,42 +144,51 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 		is.Started = loaded.Written
 	}
 	now := load{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
+	if !answer.Admits {
+		now.Refused = before.Refused
+	}
 	_, known := t.loads[name]
-	firstWrite := was.Written == was.Started && is.Written != is.Started
-	t.dirty = t.dirty || !known || now != before || is.Branches != was.Branches || is.Addr != was.Addr || is.Started != was.Started || firstWrite
-	t.traces[name], t.loads[name] = is, now
+	t.loads[name], t.dirty = now, t.dirty || !known || now != before
+	t.setTrace(name, is)
 	return found
+}
+
+// mayBeCrash reports whether a load that may have served clients has ended without proof of a clean stop.
+func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
+
+// setTrace has a trace stored if the next manager would misjudge a restart by the previous one.
+func (t *Tracker) setTrace(name string, now trace) {
+	was := t.traces[name]
+	firstWrite := was.Written == was.Started && now.Written != now.Started
+	shrunk := now.Seqnos < was.Seqnos || now.OnDisk < was.OnDisk
+	t.dirty = t.dirty || now.Branches != was.Branches || now.Addr != was.Addr || now.Started != was.Started || firstWrite || shrunk
+	t.traces[name] = now
+}
+
+// refreshTraces follows the admitted loads between the janitor's runs. Otherwise a clean stop during
+// or just after a rebalance would look like a crash.
+func (t *Tracker) refreshTraces(p *poll) {
+	for name, answer := range p.Answers {
+		if answer.Admits && answer.Load != "" && answer.Load == t.loads[name].ID && !p.At.Before(t.latest(name).at) {
+			now := traceOf(answer)
+			now.Started, now.Sample = t.traces[name].Started, sampleOf(answer)
+			t.setTrace(name, now)
+		}
+	}
 }
 
 // Admitting must be called before a node is ordered to admit clients.
 func (t *Tracker) Admitting(name string) {
-	t.dirty = t.dirty || !t.loads[name].Admitted
-	t.loads[name] = load{ID: t.loads[name].ID, Admitted: true}
+	was := t.loads[name]
+	t.loads[name], t.dirty = load{ID: was.ID, Admitted: true, Refused: was.Refused}, t.dirty || !was.Admitted
 }
 
 // Emptied records that a flush has emptied the copies of a node that refuses clients.
 func (t *Tracker) Emptied(name string) { t.loads[name], t.dirty = load{Emptied: true}, true }
 
-// forgot reports whether a restart may have cost a copy what it had confirmed.
-func (p *poll) forgot(key Key, chain vbmap.Chain) bool {
-	damaged := func(node string) bool {
-		state, restart := p.copy(key.VB, node).State, p.restarts[node] // the state of a silent node's copy is "missing"
-		return state == mcbp.VBucketMissing || restart == killed || restart == stillRefusing && state != mcbp.VBucketActive
-	}
-	if p.restarts[key.Node] != unchanged || len(chain) == 1 {
-		return damaged(key.Node)
-	}
-	// Any later writes would be on the other copies. That only proves something if all of those have answered and are in sync.
-	others := lists.Exclude(chain, key.Node)
-	return damaged(key.Node) || len(others) == 0 || slices.ContainsFunc(others, func(other string) bool {
-		_, behind := p.before[Key{key.VB, other}]
-		return damaged(other) || behind || p.copy(key.VB, other).HighSeqno > p.copy(key.VB, key.Node).HighSeqno
-	})
-}
-
 // successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and forgotten them. No copy in the chain has those.
 func (p *poll) successorForgot(c member) bool {
-	return p.restarts[p.Successors[c.VB]] == killed && !p.serves(c.VB, c.active)
+	return p.restarts[p.Successors[c.VB]].mayBeCrash() && !p.serves(c.VB, c.active)
 }
 
 // hasOlderFiles reports whether a node has less than was on its disk before.
@@ -204,7 +220,8 @@ func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, 
 		if t.hasOlderFiles(name, answer) || !t.neverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0 {
 			aged = append(aged, name)
 		}
-		if is, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != is.UUID {
+		// A load that has refused admission couldn't write its branch to disk.
+		if is, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != is.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
 	}

@@ -78,14 +78,14 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 }
 
 // BeforeClaim must be called before this manager claims the bucket, so that [Tracker.CheckEpoch] doesn't attribute the epoch to an older release.
-// The epoch only has to be stored if a chain has a vacated slot or an excluded replica.
+// The epoch only has to be stored if a chain has a vacated slot, an excluded replica or an undecided gap.
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
 		t.dirty = t.dirty || t.vacated(uint16(vb), chain) > 0
 	}
 	for _, gap := range t.gaps {
-		t.dirty = t.dirty || gap.Excluded
+		t.dirty = t.dirty || gap.Excluded || gap.Undecided
 	}
 }
 
@@ -95,10 +95,11 @@ func (t *Tracker) BeforeMoves(epoch uint64) {
 	t.reinstateAll()
 }
 
+// reinstateAll also makes undecided gaps final, because any chain may change.
 func (t *Tracker) reinstateAll() {
 	clear(t.proofs)
 	for key, gap := range t.gaps {
-		gap.Excluded = false
+		gap.Excluded, gap.Undecided = false, false
 		t.gaps[key] = gap
 	}
 }
@@ -123,6 +124,9 @@ func (t *Tracker) Rechained(vb uint16, before, after vbmap.Chain) {
 		return
 	}
 	delete(t.proofs, vb)
+	for _, node := range before {
+		t.stopWaiting(Key{vb, node})
+	}
 	for _, node := range lists.Exclude(before, after...) {
 		if !t.gaps[Key{vb, node}].Excluded {
 			t.departed[vb], t.dirty = lists.Union(t.departed[vb], []string{node}), true

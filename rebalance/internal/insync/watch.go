@@ -56,6 +56,7 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	if sameMap && t.steady(p, t.watched.uneventful) {
 		return
 	}
+	t.refreshTraces(p)
 	streamless, actives, settled := map[Key]bool{}, make(map[Key]watchedActive, len(p.Map)), !t.Unsettled()
 	for i, chain := range p.Map {
 		active := Key{uint16(i), chain.Active()}
@@ -196,7 +197,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		}
 		replicas, stuck := lists.Keep(chain.Replicas(), up), false
 		gaps := t.Gaps(vb, replicas)
-		absent := func(node string) bool { return !up(node) || gaps[node].Excluded }
+		absent := func(node string) bool { return !up(node) || gaps[node].Excluded || t.HasRefused(node) }
 		waiting := lists.Keep(replicas, func(node string) bool { return !absent(node) && t.awaitsDisk(member{Key{vb, node}, active}) })
 		switch {
 		case t.dead(Key{vb, active}):

@@ -1,0 +1,74 @@
+package insync
+
+import (
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// After a clean stop, an engine may have the same data as at its previous start. Usually nobody has
+// written to it. But its files may also have been put back, and then the other copies have the later
+// writes. Machines don't boot together, so the verdict waits for those copies. Meanwhile the copy
+// counts as having forgotten, so that going on without them is reported as a possible loss.
+
+// verdict says whether a restart has cost a copy any changes.
+type verdict uint8
+
+const (
+	intact verdict = iota
+	undecided
+	damaged
+)
+
+// judgeRestart returns the verdict on a copy whose node has answered.
+func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
+	if t.isDamaged(p, key, chain) || t.overtaken(p, key, chain) {
+		return damaged
+	}
+	if p.restarts[key.Node] != unchanged && !p.before[key].Undecided || len(chain) == 1 {
+		return intact
+	}
+	others, result := lists.Exclude(chain, key.Node), intact
+	if len(others) == 0 {
+		return damaged
+	}
+	for _, name := range others {
+		other := Key{key.VB, name}
+		switch gap := p.before[other]; {
+		case gap.Forgot && !gap.Undecided:
+			return damaged
+		case !p.answered(name):
+			result = undecided
+		case t.isDamaged(p, other, chain), p.copy(key.VB, name).HighSeqno > p.copy(key.VB, key.Node).HighSeqno:
+			return damaged
+		}
+	}
+	return result
+}
+
+// isDamaged reports whether a copy may have lost changes since the last poll, whatever others have.
+func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
+	now := p.copy(key.VB, key.Node)
+	switch restart := p.restarts[key.Node]; {
+	case now.State == mcbp.VBucketMissing:
+		return true
+	case restart == stillRefusing:
+		return now.State != mcbp.VBucketActive
+	case restart == unproved:
+		// A copy that has been waiting for the others since an earlier start has taken no writes.
+		// An operator's promotion doesn't wait, but leaves a chain with one member.
+		loaded, unadmitted := t.unadmitted[key]
+		waiting := p.before[key].Undecided || unadmitted && now.HighSeqno >= loaded
+		return !waiting || len(chain.Members()) == 1
+	default:
+		return restart == killed
+	}
+}
+
+// stopWaiting makes an undecided gap final, because the copies that it waited for may be gone.
+func (t *Tracker) stopWaiting(key Key) {
+	if gap := t.gaps[key]; gap.Undecided {
+		gap.Undecided = false
+		t.setGap(key, gap)
+	}
+}

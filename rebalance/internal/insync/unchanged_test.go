@@ -1,0 +1,72 @@
+package insync
+
+import (
+	"os"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// awaitingB returns a tracker that has seen A come back with the data of its previous start.
+func awaitingB() *Tracker {
+	return observeAll(New(),
+		answers{"A": serving(0, "1"), "B": serving(1, "1")},
+		answers{"A": loadedAgain(0, "2", 1, 100), "B": loadedAgain(1, "2", 1, 100)},
+		answers{"A": serving(0, "2"), "B": serving(1, "2")},
+		answers{"A": loadedAgain(0, "3", 1, 100)},
+	)
+}
+
+func TestAnUnchangedCopyIsJudgedWhenItsPeerAnswers(t *testing.T) {
+	stopped, ahead, wiped := loadedAgain(1, "3", 1, 100), loadedAgain(1, "3", 1, 100), workercmd.Copies{Load: "3"}
+	ahead.Copies[0] = workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 101, Complete: 101, Persisted: 101, UUID: 1}
+	for name, c := range map[string]struct {
+		meanwhile func(*Tracker)
+		peer      workercmd.Copies
+		inSync    bool
+	}{
+		"the peer has the same":    {nil, stopped, true},
+		"the peer has more":        {nil, ahead, false},
+		"the peer has crashed":     {nil, loadedAgain(1, "3", 2, 100), false},
+		"the peer has no files":    {nil, wiped, false},
+		"the copy has crashed":     {func(tr *Tracker) { observeAll(tr, answers{"A": loadedAgain(0, "4", 2, 100)}) }, stopped, false},
+		"the chain has changed":    {func(tr *Tracker) { tr.Rechained(0, vbmap.Chain{"A", "B", "C"}, twoNodes[0]) }, stopped, false},
+		"an older release has led": {func(tr *Tracker) { tr.CheckEpoch(store.BucketDoc{Epoch: 9, Map: twoNodes}) }, stopped, false},
+	} {
+		tracker := awaitingB()
+		require.NotNil(t, tracker.Lacks(0, twoNodes[0], []string{"A"}), "B may have later writes")
+		if c.meanwhile != nil {
+			c.meanwhile(tracker)
+		}
+		observeAll(tracker, answers{"A": loadedAgain(0, tracker.loads["A"].ID, 1, 100), "B": c.peer})
+		require.Equal(t, c.inSync, tracker.inSync(Key{0, "A"}), name)
+	}
+}
+
+func TestTheNextManagerKnowsUndecidedGapsAndRefusedLoads(t *testing.T) {
+	tracker := awaitingB()
+	tracker.Admitting("A")
+	tracker.AdmissionRefused("A")
+	stored, err := tracker.TakeRecord("u")
+	require.NoError(t, err)
+	kept, err := os.ReadFile("testdata/records/undecided.json") // don't adapt it to a change: clusters have such records
+	require.NoError(t, err)
+	for _, record := range [][]byte{stored, kept} {
+		next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
+		require.NoError(t, err)
+		require.True(t, next.gaps[Key{0, "A"}].Undecided)
+		require.True(t, next.HasRefused("A"))
+
+		observeAll(next, answers{"A": loadedAgain(0, "4", 2, 100)})
+		require.False(t, next.HasRefused("A"), "the next load may be admitted")
+		require.Equal(t, map[string]string{"A": "3"}, next.RefusedLoads(), "but the node's outage goes on")
+		next.Admitted("A", time.Unix(9, 0))
+		require.Empty(t, next.RefusedLoads())
+	}
+}
