@@ -263,7 +263,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
 		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
-		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded,
+		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
 	})
 }

@@ -23,7 +23,7 @@ func count(n int, noun string) string {
 // describeOutage describes how a node went down, and who observed it.
 func describeOutage(n node) string {
 	switch {
-	case n.BadDisk && n.Machine.Unwritable != "":
+	case n.hasBadDisk() && n.Machine.Unwritable+n.Refuses != "":
 		return fmt.Sprintf("the disk of %s counts as failed: %s", n.Name, n.Reason)
 	case n.BadDisk:
 		return fmt.Sprintf("the disk of %s counts as failed. Its engine reports: %s", n.Name, strings.Trim(n.Full+"; "+n.Unreadable, "; "))
@@ -40,7 +40,7 @@ func describeOutage(n node) string {
 func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	for _, n := range m.last.Nodes {
 		if at := n.Since; slices.Contains(nodes, n.Name) && n.suspect() {
-			if n.BadDisk {
+			if n.hasBadDisk() {
 				at = m.since[n.Name]
 			}
 			steps = append(steps, cluster.IncidentStep{At: at, Text: describeOutage(n)})

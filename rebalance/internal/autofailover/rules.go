@@ -69,7 +69,7 @@ type node struct {
 
 // suspect reports whether a node has a problem that a failover would solve. Wrong credentials don't count: they affect many nodes at once.
 func (n node) suspect() bool {
-	return n.BadDisk || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
+	return n.hasBadDisk() || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
 }
 
 // down reports whether a suspect node is confirmed down. If its agent is silent, that takes a witness: the fault may be in the manager's network.
@@ -77,7 +77,11 @@ func (n node) down() bool {
 	return n.suspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
 }
 
-func (n node) up() bool { return n.State == cluster.NodeUp && !n.BadDisk }
+func (n node) up() bool { return n.State == cluster.NodeUp && !n.hasBadDisk() }
+
+// hasBadDisk doesn't need disk_period if the engine has started on a full disk, because it then
+// serves no clients.
+func (n node) hasBadDisk() bool { return n.BadDisk || n.State == cluster.NodeUp && n.Refuses != "" }
 
 func (f *facts) names(which func(node) bool) (names []string) {
 	for _, n := range f.Nodes {

@@ -128,6 +128,7 @@ var Kinds = []Kind{
 	kind[Compact]("compact", changes),
 	kind[Create]("create", replacesBucket),
 	kind[DeleteEmpty]("delete_empty", replacesBucket),
+	kind[Unload]("unload", replacesBucket),
 	kind[SetQuota]("set_quota", changes),
 	kind[Erase]("erase", replacesBucket),
 	kind[Admit]("admit", changes),

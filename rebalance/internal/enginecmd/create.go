@@ -194,6 +194,29 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, server.DeleteBucket(ctx, c.Bucket)
 }
 
+// Unload ends a load that has refused admission, and keeps its files. It succeeds if that load has
+// ended already.
+//
+// The deletion is forced, so that it counts as a crash. After a clean stop, the next load would
+// continue the branches from before the last crash, because this one couldn't write its new ones.
+type Unload struct {
+	Bucket string `json:"bucket"`
+	Load   string `json:"load"`
+}
+
+// Do implements [Command].
+func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
+	pinned, load, err := at.Pin(ctx)
+	if engineconn.WithoutBucket(err) {
+		return none, nil
+	} else if err != nil || load != c.Load {
+		return none, err
+	}
+	defer at.Reset() // the connection is left without a bucket
+	// Only the load's own connection can't reach a later load.
+	return none, pinned.DeleteBucket(ctx, c.Bucket)
+}
+
 // uuidOf returns the UUID in a bucket's map, or "" if text is not the map of this bucket.
 func uuidOf(text []byte, bucket string) string {
 	var published struct{ Name, UUID string }

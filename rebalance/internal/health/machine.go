@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -374,7 +375,7 @@ func (m *machine) judge(n *node, now time.Time) []effect {
 	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
 	n.Stopping = is.State == cluster.NodeDown && (n.Stopping || n.failure.Stopping)
 	n.Exited, n.FullBuckets = is.Problem == cluster.NodeRefused && n.failure.Exited, ""
-	if is.Problem == cluster.NodeFull && n.Machine.Unwritable+n.Unreadable+n.outages.flapping(now) == "" {
+	if is.Problem == cluster.NodeFull && n.Refuses+n.Machine.Unwritable+n.Unreadable+n.outages.flapping(now) == "" {
 		n.FullBuckets = outOfMemory(n.buckets.signs)
 	}
 	if n.Node == n.shown {
@@ -447,9 +448,12 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		if f.Problem == cluster.NodeNoBucket && n.Machine.Unwritable != "" {
 			f.Reason = "its buckets can't be created again, because " + n.Machine.Unwritable
 		}
+		if disk := n.Machine.Disk; f.Problem == cluster.NodeWarmingUp && disk.Size > 0 && disk.Free < minFreeDisk {
+			f.Reason += "; its disk is full, and after a clean stop the warm-up waits for room"
+		}
 		return down(f, now)
 	}
-	if reason := strings.Trim(n.Full+"; "+n.Machine.Unwritable, "; "); reason != "" {
+	if reason := strings.Trim(cmp.Or(n.Refuses, n.Full)+"; "+n.Machine.Unwritable, "; "); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFull, Reason: reason, Since: now}
 	}
 	if disk := n.Machine.Disk; len(n.buckets.signs) == 0 && disk.Size > 0 && disk.Free < minFreeDisk { // without a bucket, no write can fail

@@ -64,8 +64,9 @@ type Monitor struct {
 	mu    sync.Mutex
 	known map[string]Node
 	// usage has each node's last reported usage, by bucket.
-	usage map[string]map[string]Usage
-	heard map[string]time.Time
+	usage    map[string]map[string]Usage
+	heard    map[string]time.Time
+	refusing map[string][]string
 	// requests has the context that all requests to a node share, by node.
 	requests map[string]requestScope
 }
@@ -248,8 +249,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		if m.err != nil {
 			p.log.Debug("buckets_not_seen", "node", m.name, "err", m.err)
 		}
-		if n := p.machine.nodes[m.name]; n != nil && p.Lookups != nil {
-			n.lookups = p.Lookups(c.Ctx(), m.name)
+		if n := p.machine.nodes[m.name]; n != nil {
+			if n.Refuses = p.refusal(m.name); p.Lookups != nil {
+				n.lookups = p.Lookups(c.Ctx(), m.name)
+			}
 		}
 		if m.machine != nil {
 			p.machine.measured(m.name, *m.machine)

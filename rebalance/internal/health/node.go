@@ -31,6 +31,8 @@ type Node struct {
 	FullBuckets string
 	// DiskWasFull means that writes to the node's disk failed when it last had a bucket, and that no agent has measured the disk since.
 	DiskWasFull bool
+	// Refuses says why a bucket can't admit clients until it is loaded again, or is empty.
+	Refuses string
 	// lookups is the last result of [Options].Lookups.
 	lookups string
 	Facts

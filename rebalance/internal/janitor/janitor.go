@@ -51,6 +51,8 @@ type Parts struct {
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
+	// Maintenance keeps buckets from being loaded again.
+	Maintenance *catalog.MaintenanceWindow
 	// Polls means that copies are also polled between runs.
 	Polls bool
 	// Ended is called with the report of each run that was not interrupted.

@@ -24,6 +24,10 @@ type (
 func (j *process) Init(c *actors.Context) error {
 	if j.Polls {
 		c.SendAfter(insync.WatchInterval, watchDue{})
+		c.Go(func(ctx context.Context) any {
+			j.reloadRefused(ctx)
+			return nil
+		})
 	}
 	return nil
 }

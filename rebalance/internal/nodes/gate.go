@@ -40,7 +40,7 @@ var (
 	Change = Purpose{store: ifConfirmed}
 	// create creates a bucket on a node.
 	create = Purpose{engine: ifStillOurs, left: erasedUnderLock}
-	// Erase deletes the documents of a flushed or deleted bucket.
+	// Erase deletes the documents of a flushed or deleted bucket, or unloads a bucket.
 	Erase = Purpose{engine: ifOurs, store: unlessNewer}
 	// demote sets copies to the dead state after other nodes have taken over their vbuckets.
 	demote = Purpose{engine: ifOurs, store: ifConfirmed}

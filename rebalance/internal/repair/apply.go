@@ -314,7 +314,9 @@ func (p *phases) admit(ctx context.Context) {
 	}
 	if len(refusing) == 0 || !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		for node := range refusing {
-			t.Admitting(node)
+			if !p.known.HasRefused(node) {
+				t.Admitting(node)
+			}
 		}
 	})) {
 		return
@@ -338,7 +340,12 @@ func (p *phases) admitOn(ctx context.Context, node string, undecided []uint16) e
 			return err
 		}
 	}
-	if err := p.send(ctx, p.Limits.Query, node, workercmd.EnableTraffic{Token: p.tokenFor(node)}); err != nil {
+	if p.known.HasRefused(node) {
+		return errAdmissionRefused
+	}
+	if err := p.send(ctx, p.Limits.Query, node, workercmd.EnableTraffic{Token: p.tokenFor(node)}); isFinalRefusal(err) {
+		return cmp.Or(p.track(ctx, p.doc, func(t *insync.Tracker) { t.AdmissionRefused(node) }), errAdmissionRefused)
+	} else if err != nil {
 		return err
 	}
 	return p.track(ctx, p.doc, func(t *insync.Tracker) { t.Admitted(node, p.now()) })

@@ -1,0 +1,29 @@
+package health
+
+import (
+	"fmt"
+	"slices"
+)
+
+// SetRefusing records which buckets refuse clients because they were loaded on a full disk, by
+// node. The checks can't find that out: an engine only says so when it is told to admit clients.
+func (m *Monitor) SetRefusing(buckets map[string][]string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.refusing = buckets
+}
+
+// refusal returns [Node].Refuses.
+func (m *Monitor) refusal(node string) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	buckets := m.refusing[node]
+	if len(buckets) == 0 {
+		return ""
+	}
+	which := fmt.Sprintf("bucket %q", slices.Min(buckets))
+	if len(buckets) > 1 {
+		which = fmt.Sprintf("%d buckets", len(buckets))
+	}
+	return "its disk took no writes during the warm-up of " + which + ", so it refuses clients until there is room for another warm-up"
+}
