@@ -230,7 +230,7 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 		require.NoError(t, err)
 		require.NotEmpty(t, status.Advice)
 		for _, way := range status.Advice {
-			assert.NotContains(t, way.Command, "failover")
+			assert.Contains(t, []string{"", "shearpin failover n0 n1 --allow-unsafe --check"}, way.Command)
 		}
 
 		w.StartAgain("n0")

@@ -115,7 +115,10 @@ func (p *partitioned) powerFailure() {
 			assert.Contains(c, said, fmt.Sprintf("clients cannot use %d vbuckets", unreadable))
 		}
 	})
+	p.follow("A power failure", "node=n4")
 	p.hosts[4].boot()
+	p.awaitStatus("shearpin add-back n4")
+	p.hosts[0].shearpin("add-back n4")
 }
 
 func (p *partitioned) thirdCopyHangs() {

@@ -198,6 +198,16 @@ var stories = map[string]func(t *testing.T){
 		c.healthy()
 		c.requireDocuments()
 	},
+	"the only copies are on a lost node": func(t *testing.T) {
+		c := newTroubled(t, 2, 2, 0)
+		require.NoError(t, c.nodes[1].Stop())
+		lost := advice.NeededNodesLost([]string{"n1"})
+		c.follow(c.says("shearpin status", "With n1 down"), lost)
+		c.says(lost.Command, "4 would be lost")
+		require.NoError(t, c.nodes[1].Restart())
+		c.healthy()
+		c.requireDocuments()
+	},
 	"too few nodes": func(t *testing.T) {
 		c := newTroubled(t, 3, 2, 1)
 		c.nodes[1].Kill()

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/test/long"
@@ -31,6 +32,9 @@ const nodeIsDown = "Replace a node by hand"
 
 // deletedByMistake is the runbook during which clients must not write, or they would bring the documents back themselves.
 const deletedByMistake = "Documents deleted by mistake"
+
+// powerFailure begins while clients can't write, and may lose their last writes.
+const powerFailure = "A power failure"
 
 // lostStoreFile is followed twice: as it stands, and as withoutBackup, with the change that its notes give.
 const (
@@ -52,7 +56,8 @@ var troubles = map[string]func(s *site){
 		s.require("shearpin reload", "")
 	},
 
-	"Make room": fillDisk,
+	"Make room":  fillDisk,
+	powerFailure: cutPower,
 
 	deletedByMistake: func(s *site) {
 		s.require("shearpin backup create orders backups/orders", "1000 changes")
@@ -93,6 +98,32 @@ var troubles = map[string]func(s *site){
 		s.require("shearpin reload", "")
 		s.own = []string{"host=" + s.machines[4].host}
 	},
+}
+
+// cutPower kills all services once the documents are on disk, and starts them again without n1.
+func cutPower(s *site) {
+	for _, m := range s.machines[:4] {
+		engine, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr}, "orders")
+		require.NoError(s.t, err)
+		copies, err := engine.VBucketStates(s.t.Context())
+		require.NoError(s.t, err)
+		for vb, info := range copies {
+			require.NoError(s.t, engine.SeqnoPersistence(s.t.Context(), vb, info.HighSeqno))
+		}
+		require.NoError(s.t, engine.Close())
+	}
+	s.manager.end(syscall.SIGKILL)
+	for _, m := range s.machines[:4] {
+		if m.kv.end(syscall.SIGKILL); m.name != "n1" {
+			s.startNode(m)
+			s.awaitNode(m)
+		}
+	}
+	s.startManager()
+	s.awaitStatus(func(status rebalance.Status) bool {
+		notBack := func(n rebalance.NodeStatus) bool { return n.Node != "n1" && n.State != rebalance.NodeUp }
+		return status.Unsafe != nil && !slices.ContainsFunc(status.Nodes, notBack)
+	})
 }
 
 // fillDisk returns when the manager has noticed.
@@ -164,7 +195,7 @@ func TestRunbooks(t *testing.T) {
 			}
 			s := newSite(t, engine)
 			trouble(s)
-			s.idle = book.title == deletedByMistake
+			s.idle = book.title == deletedByMistake || book.title == powerFailure
 			if book.title != nodeIsDown { // there they begin after the failover
 				s.write()
 			}

@@ -38,6 +38,14 @@ func NeededNodesDown(nodes []string, losses string) Advice {
 	return Advice{Text: fmt.Sprintf("Start %s: %s", And(nodes), losses)}
 }
 
+// NeededNodesLost is the alternative to [NeededNodesDown]. Its command changes nothing.
+func NeededNodesLost(nodes []string) Advice {
+	return Advice{
+		"If you have to go on without " + And(nodes) + ", see what that may lose. To accept the loss, repeat the command without --check",
+		failover(nodes) + " --allow-unsafe --check",
+	}
+}
+
 // Silent is for nodes that don't answer, but are needed to decide about a vbucket.
 func Silent(nodes []string) Advice {
 	return Advice{Text: "Start " + And(nodes) + ", or fix the connection"}

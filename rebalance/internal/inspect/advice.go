@@ -54,6 +54,9 @@ func adviceForNodesDown(
 			ways = append(ways, startOrFailOver(docs, statuses, others, unpolled))
 		}
 	}
+	if slices.ContainsFunc(members, func(m cluster.Member) bool { return m.Membership == cluster.Active && !slices.Contains(down, m.Name) }) {
+		ways = append(ways, cluster.Remedy(advice.NeededNodesLost(down)))
+	}
 	return ways, unsafe, nil
 }
 

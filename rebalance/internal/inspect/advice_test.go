@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -60,6 +61,9 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 			return withoutCopies(docs, nodes), nil
 		})
 		require.NoError(t, err)
+		if unsafe != nil {
+			c.want = append(c.want, cluster.Remedy(advice.NeededNodesLost(unsafe.Nodes)))
+		}
 		assert.Equal(t, c.want, ways, "%v", c.down)
 		assert.Equal(t, len(c.want) > 0 && c.want[0].Command == "", unsafe != nil, "for programs")
 	}

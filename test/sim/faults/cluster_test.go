@@ -120,9 +120,9 @@ type machine struct {
 	isolated bool
 	// abandoned means that it was failed over while the manager couldn't reach it. That ends the streams on which other nodes heard it.
 	abandoned bool
-	// faults are those of an embedded engine. badDisk and deaf are among them, or nil.
-	faults        *fault.Script
-	badDisk, deaf *fault.Fault
+	// faults are those of an embedded engine. badDisk, deaf and withholds are among them, or nil.
+	faults                   *fault.Script
+	badDisk, deaf, withholds *fault.Fault
 	// diskFails and consumersHang are set during those faults, also for a real engine.
 	diskFails, consumersHang bool
 	// condition is as of the last step, and changed is when it began. The last period in which the
@@ -218,6 +218,11 @@ func (w *world) killEngine(m *machine) {
 		elapse(time.Duration(w.dice.Int64N(int64(time.Second))))
 		w.writeLast(m)
 	}
+	w.crashEngine(m)
+}
+
+// crashEngine kills an engine at once.
+func (w *world) crashEngine(m *machine) {
 	for _, who := range w.relays() {
 		w.net.Reset(who, m.addr())
 	}

@@ -128,6 +128,8 @@ type realEngine struct {
 	blocked bool
 	// deaf holds up everything that is sent to the engine's DCP consumers.
 	deaf atomic.Bool
+	// withholds drops the frames that [isWithheld] matches.
+	withholds atomic.Bool
 }
 
 func (w *world) startDaemon(m *machine) *realEngine {

@@ -88,6 +88,9 @@ func (e *realEngine) forward(server io.Writer, client io.Reader) {
 		for consumer && e.deaf.Load() {
 			elapse(10 * time.Millisecond)
 		}
+		if e.withholds.Load() && isWithheld(frame) {
+			continue
+		}
 		if _, err := server.Write(frame); err != nil {
 			return
 		}

@@ -72,7 +72,8 @@ func (w *world) followAdvice() (outcome string) {
 // advised returns that command, or "".
 func (w *world) advised() string {
 	for _, a := range w.advice() {
-		if a.Command != "" && !strings.Contains(a.Command, "NAME=") { // the operator has no new machine
+		// The operator has no new machine, and a check changes nothing.
+		if a.Command != "" && !strings.Contains(a.Command, "NAME=") && !strings.HasSuffix(a.Command, "--check") {
 			return a.Command
 		}
 	}

@@ -114,7 +114,7 @@ func (w *world) obeyOnce(lost []string) string {
 			return fmt.Sprint("repair ", named)
 		case len(words) > 0 && !strings.Contains(advice.Command, "NAME="):
 			// The operator accepts the losses that a check shows.
-			return w.step(strings.Replace(advice.Command, "--check", "--allow-unsafe", 1))
+			return w.step(strings.NewReplacer("--allow-unsafe --check", "--allow-unsafe", "--check", "--allow-unsafe").Replace(advice.Command))
 		}
 	}
 	return "wait"
