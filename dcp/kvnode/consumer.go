@@ -552,6 +552,11 @@ func (c *consumer) accepted(s *passiveStream, answer mcbp.StreamRequestAnswer) m
 		if answer.Rollback >= s.start && answer.Rollback > 0 || s.start == 0 {
 			return mcbp.StatusRange
 		}
+		if answer.Rollback == 0 && len(v.log) > 1 && v.log[0].Seqno == s.start {
+			v.log = slices.Clone(v.log[1:]) // like a real engine, drop an empty branch and ask again
+			v.changed()
+			break
+		}
 		v.rollback(answer.Rollback)
 	}
 	return answer.Status

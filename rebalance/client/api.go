@@ -40,6 +40,9 @@ type RebalanceRequest struct {
 	Plan *cluster.Plan `json:"plan,omitempty"`
 	// Force starts the rebalance even if nodes lack memory or disk space for their new copies.
 	Force bool `json:"force,omitempty"`
+	// RebuildOnly only builds the missing replicas, on the nodes that already have copies. It can only
+	// be combined with Buckets and Force, and can't be planned.
+	RebuildOnly bool `json:"rebuild_only,omitempty"`
 }
 
 // Started has the ID of a new rebalance.

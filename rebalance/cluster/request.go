@@ -17,4 +17,9 @@ type Request struct {
 	// Remove lists nodes to remove from the cluster once the rebalance is complete, as rebalance.Cluster.RemoveNode does. Keep must not include these
 	// nodes. A node is not removed if it still holds a bucket that was not part of the rebalance.
 	Remove []string
+	// RebuildOnly only builds the missing replicas, on the nodes that already have copies of each
+	// bucket. Their disks share the work, so after a failover durable writes return sooner than if one
+	// new node received everything. The buckets with the least work go first. Keep, Remove and Plan
+	// must be empty.
+	RebuildOnly bool
 }

@@ -55,6 +55,17 @@ var stories = map[string]func(t *testing.T){
 		c.follow(c.says("shearpin nodes add n3="+c.nodes[3].Addr(), "added n3"), advice.Added())
 		c.requireDocuments()
 	},
+	"a dead node is replaced": func(t *testing.T) {
+		c := newTroubled(t, 4, 3, 1)
+		c.nodes[1].Kill()
+		c.follow(c.says("shearpin status", "With n1 down"), advice.NodesDown([]string{"n1"}))
+		c.says("shearpin nodes add n3="+c.nodes[3].Addr(), "added n3")
+		c.reads(c.says("shearpin status", "cannot accept durable writes"), advice.RebuildFirst())
+		c.follow(c.says("shearpin plan", "vbuckets move"), advice.RebuildFirst())
+		assert.NotContains(t, c.says("shearpin plan", "vbuckets move"), advice.RebuildFirst().Command)
+		c.follow(c.says("shearpin status", "not balanced"), advice.NotBalanced()[1])
+		c.requireDocuments()
+	},
 	"a node hangs in the middle of a failover": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 1)
 		c.nodes[1].Kill()

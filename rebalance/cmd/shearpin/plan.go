@@ -3,10 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
 // planCommand shows what a rebalance would do.
@@ -22,11 +24,21 @@ func (c *planCommand) validate() error {
 }
 
 func (c *planCommand) run(s streams) int {
+	offersRebuild := false
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (*rebalance.Plan, error) {
 		plan, err := api.Plan(ctx, c.request())
 		if err == nil && c.Out != "" {
 			err = writeJSON("--out", c.Out, plan)
 		}
+		if err == nil && !c.JSON {
+			status, _ := api.Status(ctx) // without a status, the plan is printed without advice
+			offersRebuild = slices.Contains(status.Advice, rebalance.Remedy(advice.RebuildFirst()))
+		}
 		return plan, err
-	}, (*console.Console).Plan)
+	}, func(screen *console.Console, plan *rebalance.Plan) {
+		screen.Plan(plan)
+		if offersRebuild {
+			screen.Step(advice.RebuildFirst().String())
+		}
+	})
 }

@@ -36,11 +36,12 @@ type rebalanceCommand struct {
 	managerFlags
 	selection
 
-	Add        []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"Add this node to the cluster first; may be repeated."`
-	Plan       string   `placeholder:"FILE" help:"Execute exactly this file from plan --out, unless the cluster has changed. Edited moves must still lead to its target map."`
-	Force      bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
-	Detach     bool     `help:"Print the ID of the rebalance and return at once."`
-	Standalone bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`
+	Add         []string `sep:"none" placeholder:"NAME=ADDR[,GROUP]" help:"Add this node to the cluster first; may be repeated."`
+	Plan        string   `placeholder:"FILE" help:"Execute exactly this file from plan --out, unless the cluster has changed. Edited moves must still lead to its target map."`
+	RebuildOnly bool     `help:"Only build the missing replicas, on the nodes that already have data."`
+	Force       bool     `help:"Start even if nodes lack memory or disk space for their new copies."`
+	Detach      bool     `help:"Print the ID of the rebalance and return at once."`
+	Standalone  bool     `help:"Work without a running manager: open the store named in the --config file, rebalance, and close it. Replication stops at the end."`
 
 	add  []rebalance.Node
 	plan *rebalance.Plan
@@ -59,6 +60,9 @@ func (c *rebalanceCommand) validate() error {
 	}
 	if c.Standalone && (c.Detach || c.Control != "" && c.Config == "") {
 		return badFlag("--standalone", "true", "needs --config, and cannot be combined with --control or --detach")
+	}
+	if c.RebuildOnly && (c.Plan != "" || len(c.Keep)+len(c.Remove)+len(c.Add) > 0) {
+		return badFlag("--rebuild-only", "true", "cannot be combined with --keep, --remove, --add or --plan")
 	}
 	if c.Plan == "" {
 		return nil
@@ -92,7 +96,7 @@ func parseNode(flag, text string) (rebalance.Node, error) {
 
 func (c *rebalanceCommand) request() client.RebalanceRequest {
 	request := c.selection.request()
-	request.Add, request.Plan, request.Force = c.add, c.plan, c.Force
+	request.Add, request.Plan, request.Force, request.RebuildOnly = c.add, c.plan, c.Force, c.RebuildOnly
 	return request
 }
 

@@ -201,6 +201,15 @@ func WrongInMaintenance() []Advice {
 // TooFewReplicas is for a replica that no rebalance has built yet.
 func TooFewReplicas() Advice { return Advice{"Build the missing replicas", command("rebalance")} }
 
+// RebuildFirst comes before [TooFewReplicas] if durable writes fail, and a new node may take the place
+// of a lost one. That node's disk would have to write all missing replicas alone.
+func RebuildFirst() Advice {
+	return Advice{
+		"To get durable writes back sooner, rebuild the replicas on the surviving nodes before a new node gets data",
+		command("rebalance --rebuild-only"),
+	}
+}
+
 // TooFewNodes is for a bucket with more replicas than the nodes can hold.
 func TooFewNodes(failedOver []string) Advice {
 	if len(failedOver) > 0 {

@@ -215,7 +215,8 @@ func retryLater(h *catalog.Healing, at time.Time, cause error) {
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues bool) {
 	switch {
 	case r.Who != automaticOrigin:
-		if r.Outcome == cluster.Complete && r.Type != cluster.GracefulFailoverType && allHealthy && h.Count > 0 {
+		balances := r.Type != cluster.GracefulFailoverType && r.Type != cluster.RebuildType
+		if r.Outcome == cluster.Complete && balances && allHealthy && h.Count > 0 {
 			h.Count = 0
 			h.AddFailoverStep(r.Ended, "a rebalance is complete, which has reset the count")
 		}

@@ -71,6 +71,7 @@ type Parts struct {
 	Erasures func() []store.Erasure
 
 	Orchestrator interface {
+		HasAddedBack(ctx context.Context, doc store.BucketDoc) bool
 		LimitsOf(doc store.BucketDoc) []string
 		Reports(ctx context.Context) ([]cluster.Report, error)
 	}

@@ -107,7 +107,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			status.Advice = plans.finish
 		}
 	}
-	status.Advice = plans.reconcile(status.Advice)
+	status.Advice = in.offerRebuild(ctx, docs, plans.reconcile(status.Advice))
 	if len(status.Advice) == 0 && status.Progress != nil {
 		status.Advice = adviceForStalledTakeover(status.Progress.InFlight, time.Now())
 	}

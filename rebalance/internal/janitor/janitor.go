@@ -337,7 +337,8 @@ func (j *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []e
 	}
 }
 
-// Join adds servers to a bucket. With readmit, their old copies are reused as far as their histories allow.
+// Join adds servers to a bucket. With readmit, their old copies take free slots as far as their
+// histories allow. The other copies are reserved for moves.
 func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readmit bool) error {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {
@@ -368,6 +369,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 				return err
 			}
 		}
+		j.Reserve(bucket, joining, nil)
 		// The joining nodes may lack capabilities that the others have.
 		clients.Capabilities = j.Publisher.Clients(ctx, bucket, clients.Capabilities, servers).Capabilities
 	}

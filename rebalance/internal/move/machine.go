@@ -243,6 +243,9 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	}
 	delete(m.waits.open, id)
 	delete(m.waits.refusals, r.node)
+	if allow := m.rollback(r, err); allow != nil {
+		return []Effect{m.ask(r.node, allow)}
+	}
 	switch {
 	case m.step() == cluster.StepFiles:
 		return m.filesAnswered(r, value, err)

@@ -37,6 +37,8 @@ func shortOfMemory(command workercmd.Command, err error) string {
 	switch c := command.(type) {
 	case workercmd.SetStream:
 		return c.Producer
+	case workercmd.OpenStreams:
+		return c.Streams[refused.VB]
 	case workercmd.Takeover:
 		return c.Producer
 	}

@@ -95,6 +95,9 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID {
 		return
 	}
+	if !errors.As(report.Err, new(*cluster.DivergedCopies)) { // otherwise the operator decides about those, and starts again
+		o.Janitor.EndReservations()
+	}
 	o.Snapshot.ended(report)
 	o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	o.run.state.End(&report)

@@ -178,8 +178,10 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 	if !leaving.Remove {
 		leaving.Nodes = lists.Exclude(report.Nodes.Eject, report.Nodes.Failed...)
 	}
-	if err := r.Members.SetLeaving(ctx, leaving); err != nil {
-		return err
+	if !request.RebuildOnly { // a rebuild doesn't cancel an unfinished removal
+		if err := r.Members.SetLeaving(ctx, leaving); err != nil {
+			return err
+		}
 	}
 	if !r.Resumes() {
 		return r.saveRunning(ctx, report, nil)
@@ -366,6 +368,10 @@ type unfinished struct {
 	Buckets  []string `json:"buckets,omitempty"`
 	Graceful []string `json:"graceful,omitempty"`
 	Remove   []string `json:"remove,omitempty"`
+	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager that doesn't know
+	// these fields rebalances over Keep, which are the same nodes.
+	RebuildOnly bool     `json:"rebuild_only,omitempty"`
+	Leaving     []string `json:"leaving,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.
 	Targets map[string]vbmap.Map `json:"targets,omitempty"`
 	// First is the ID of the first rebalance that this one continues or retries.
@@ -391,6 +397,7 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinished 
 	u := &unfinished{
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful, Remove: request.Remove, Targets: maps.Clone(request.Targets),
 		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
+		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving,
 	}
 	if plan := request.Plan; plan != nil {
 		u.Buckets, u.Targets = planner.BucketNames(plan), map[string]vbmap.Map{}
@@ -406,10 +413,14 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinished 
 
 // order returns the order that starts the rebalance again.
 func (u *unfinished) order(report cluster.Report) rebalancer.Order {
-	return rebalancer.Order{
+	order := rebalancer.Order{
 		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
 		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused,
 	}
+	if u.RebuildOnly {
+		order.RebuildOnly, order.Rebuild, order.Avoid.Leaving = true, planner.RebuildAll, u.Leaving
+	}
+	return order
 }
 
 // setTarget records the map that the rebalance was moving a bucket to.

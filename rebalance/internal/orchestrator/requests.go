@@ -5,6 +5,7 @@ package orchestrator
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"sync/atomic"
@@ -140,6 +141,9 @@ func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run,
 	if err := c.idle(ctx); err != nil {
 		return nil, err
 	}
+	if request.RebuildOnly {
+		return c.rebuild(ctx, request)
+	}
 	if err := c.Planner.CheckRoom(ctx, request); err != nil {
 		return nil, err
 	}
@@ -212,6 +216,9 @@ func (c *Control) Plan(ctx context.Context, request cluster.Request) (*cluster.P
 	request, err := c.checkRequest(request)
 	if err != nil {
 		return nil, err
+	}
+	if request.RebuildOnly {
+		return nil, errors.New("rebalance: a request with RebuildOnly can't be planned")
 	}
 	if request.Plan != nil {
 		return request.Plan, c.Planner.Check(ctx, request.Plan)

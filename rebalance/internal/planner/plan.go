@@ -56,6 +56,8 @@ func CheckRequest(r cluster.Request) error {
 	switch {
 	case slices.ContainsFunc(r.Remove, func(node string) bool { return slices.Contains(r.Keep, node) }):
 		return errors.New("rebalance: no node may be in both Request.Remove and Request.Keep")
+	case r.RebuildOnly && (r.Plan != nil || len(r.Keep)+len(r.Remove) > 0):
+		return errors.New("rebalance: Request.RebuildOnly can't be combined with Keep, Remove or Plan")
 	case r.Plan == nil:
 		return nil
 	case len(r.Keep) > 0:

@@ -49,6 +49,17 @@ func (p *Planner) pastMaps(ctx context.Context, doc store.BucketDoc) []vbmap.Pas
 	return past
 }
 
+// HasReturning reports whether any of nodes has left a bucket, and so may have old copies of it.
+// If the bucket has no past maps, that goes for any node that isn't one of its servers.
+func (p *Planner) HasReturning(ctx context.Context, doc store.BucketDoc, nodes []string) bool {
+	joining := lists.Exclude(nodes, doc.Servers...)
+	if len(joining) == 0 {
+		return false
+	}
+	past := p.pastMaps(ctx, doc)
+	return len(past) == 0 || slices.ContainsFunc(past, func(m vbmap.Past) bool { return len(lists.Intersect(joining, m.Map.Nodes())) > 0 })
+}
+
 // KeepMap remembers a map before the first move towards it.
 func (p *Planner) KeepMap(ctx context.Context, doc store.BucketDoc, m vbmap.Map, nodes []cluster.Node) {
 	kept := vbmap.Past{Map: m, Nodes: Places(nodes)}

@@ -38,7 +38,9 @@ type bucketWork struct {
 	servers []string
 	// former is the target map that an earlier rebalance has left in the store, if any.
 	former vbmap.Map
-	plans  []move.Plan
+	// early is the target that was chosen before the repair, if any, and the map at that time.
+	early struct{ from, target vbmap.Map }
+	plans []move.Plan
 	// aborted are the vbuckets whose moves were aborted. They are no longer in plans.
 	aborted []uint16
 	// discarded are the diverged copies that the preparation has deleted.
@@ -71,20 +73,10 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err := w.resolve(ctx); err != nil {
 		return err
 	}
-	err := w.Guard.Pass(ctx, nodes.Change, w.name, "")
-	if errors.Is(err, nodes.ErrNotCompared) || errors.Is(err, nodes.ErrNobodyAnswered) {
-		if _, err = w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}}); err == nil {
-			err = w.Guard.Pass(ctx, nodes.Change, w.name, "")
-		}
-	}
-	if err != nil {
+	if err := w.join(ctx); err != nil {
 		return err
 	}
-	if err := w.checkPlan(ctx); err != nil {
-		return err
-	}
-	names := settings.NamesOf(w.kept)
-	if err := w.Janitor.Join(ctx, w.name, names, w.order.Plan == nil && w.order.Rebuild == planner.NoRebuild); err != nil {
+	if err := w.narrowReservation(ctx); err != nil {
 		return err
 	}
 	if w.repairAll {
@@ -92,20 +84,9 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	discard := w.order.Returning[w.name]
-	if !w.order.Automatic() {
-		if discard, err = w.Members.Discarding(ctx, w.name); err != nil {
-			return err
-		}
-	}
-	report, err := w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Returning != nil})
+	report, err := w.repair(ctx)
 	if err != nil {
 		return err
-	}
-	for _, b := range report.Buckets {
-		if b.Name == w.name {
-			w.discarded = b.DiscardedChanges
-		}
 	}
 	if err := w.repaired(report); err != nil {
 		return err
@@ -125,7 +106,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return err
 	}
 	w.Events.Publish(cluster.TargetSet{Bucket: w.name, Moves: len(w.plans), At: time.Now()})
-	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, names...))
+	refusal := w.refuseDataLoss(report, lists.Exclude(target.Servers, settings.NamesOf(w.kept)...))
 	if refusal == nil {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
 		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
@@ -136,6 +117,61 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		return errors.Join(refusal, err)
 	}
 	return refusal
+}
+
+// join makes the kept nodes servers of the bucket, if the bucket may be changed.
+func (w *bucketWork) join(ctx context.Context) error {
+	err := w.Guard.Pass(ctx, nodes.Change, w.name, "")
+	if errors.Is(err, nodes.ErrNotCompared) || errors.Is(err, nodes.ErrNobodyAnswered) {
+		if _, err = w.Janitor.Run(ctx, janitor.Request{Reason: "rebalance", Buckets: []string{w.name}}); err == nil {
+			err = w.Guard.Pass(ctx, nodes.Change, w.name, "")
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if err := w.checkPlan(ctx); err != nil {
+		return err
+	}
+	return w.Janitor.Join(ctx, w.name, settings.NamesOf(w.kept), w.order.readmits())
+}
+
+// narrowReservation chooses the target early if nodes have joined, so that the repair deletes their
+// old copies unless a move needs them. The target isn't stored yet, or diverged copies would look
+// like the leftovers of moves.
+func (w *bucketWork) narrowReservation(ctx context.Context) error {
+	if !w.Janitor.HasReservation(w.name) {
+		return nil
+	}
+	doc, err := w.Buckets.Get(ctx, w.name)
+	if err != nil {
+		return err
+	}
+	target, err := w.target(ctx, doc)
+	if err != nil {
+		return err
+	}
+	w.early.from, w.early.target = doc.Map, target
+	w.Janitor.Reserve(w.name, nil, target)
+	return nil
+}
+
+// repair runs the janitor, which also saves and deletes the diverged copies that may be discarded.
+func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, err error) {
+	discard := w.order.Returning[w.name]
+	if !w.order.Automatic() {
+		if discard, err = w.Members.Discarding(ctx, w.name); err != nil {
+			return report, err
+		}
+	}
+	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Returning != nil}
+	report, err = w.Janitor.Run(ctx, request)
+	for _, b := range report.Buckets {
+		if b.Name == w.name {
+			w.discarded = append(w.discarded, b.DiscardedChanges...)
+		}
+	}
+	return report, err
 }
 
 // checkPlan refuses a plan that does not fit, before anything changes.
@@ -164,6 +200,8 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 		return earlier, nil
 	case w.order.Plan != nil:
 		return planner.PlannedTarget(w.order.Plan, doc)
+	case w.early.target != nil && len(vbmap.Diff(w.early.from, doc.Map)) == 0:
+		return w.early.target, nil
 	}
 	return w.Planner.Target(ctx, doc, w.kept, w.Planner.CountItems(ctx, doc))
 }

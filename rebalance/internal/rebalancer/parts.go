@@ -50,6 +50,8 @@ type Parts struct {
 type Janitor interface {
 	Run(ctx context.Context, request janitor.Request) (cluster.JanitorReport, error)
 	Join(ctx context.Context, bucket string, names []string, readmit bool) error
+	HasReservation(bucket string) bool
+	Reserve(bucket string, joining []string, target vbmap.Map)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
 	Recreating(ctx context.Context, doc store.BucketDoc) error
 	Moved(ctx context.Context, bucket string, changes ...store.ChainChange) error
@@ -85,7 +87,9 @@ type Order struct {
 }
 
 // Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not apply changes that an operator has only prepared.
-func (o *Order) Automatic() bool { return o.Rebuild != planner.NoRebuild || o.Returning != nil }
+func (o *Order) Automatic() bool {
+	return o.Rebuild != planner.NoRebuild && !o.RebuildOnly || o.Returning != nil
+}
 
 // Command is a command to a running rebalance. It is sent as a call, which is answered when the command has been carried out or refused.
 type Command interface{ String() string }

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // rebalancer is the process of one rebalance. It takes one bucket after another: prepares it, moves its vbuckets, and
@@ -25,6 +26,9 @@ type rebalancer struct {
 	// pending are the buckets that have not begun, and current is the one in progress.
 	pending []string
 	current *bucketWork
+	// discarded has the copies that were deleted in pending buckets when nodes rejoined them. It is
+	// nil until the first preparation has ended.
+	discarded map[string]cluster.Divergence
 	// mover moves the vbuckets of the current bucket. It may already have finished.
 	mover *Mover
 	// cancel cancels the current background work, such as preparing or finishing a bucket.
@@ -48,8 +52,9 @@ type (
 		err    error
 	}
 	bucketPrepared struct {
-		work *bucketWork
-		err  error
+		work      *bucketWork
+		discarded map[string]cluster.Divergence
+		err       error
 	}
 	bucketFinished struct{ err error }
 	// discardEnded means that the permission to delete diverged copies has been withdrawn.
@@ -191,6 +196,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 	name := r.pending[0]
 	r.pending = r.pending[1:]
 	r.BeginBucket(c, name)
+	r.bucketReport().Discarded = r.discarded[name]
 	r.abort.nextBucket(name)
 	r.prepare(c, name)
 	return nil
@@ -200,12 +206,19 @@ func (r *rebalancer) next(c *actors.Context) error {
 func (r *rebalancer) prepare(c *actors.Context, name string) {
 	r.current = &bucketWork{Parts: r.Parts, order: r.order, name: name, run: r.report.ID, repairAll: r.abort.preparing()}
 	work, report := r.current, r.report
+	var later []string
+	if r.discarded == nil {
+		later = r.pending
+	}
 	r.run(c, func(ctx context.Context) any {
-		err := work.prepare(ctx)
+		discarded, err := work.rejoinAll(ctx, later)
+		if err == nil {
+			err = work.prepare(ctx)
+		}
 		if err == nil {
 			work.recordPlan(ctx, report)
 		}
-		return bucketPrepared{work, err}
+		return bucketPrepared{work, discarded, err}
 	})
 }
 
@@ -272,7 +285,7 @@ func (r *rebalancer) fullPolled(c *actors.Context, m fullPolled) error {
 // complete ends a rebalance that has finished all buckets. It first withdraws the permissions to delete diverged copies, which it has used up.
 func (r *rebalancer) complete(c *actors.Context) error {
 	used := lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
-	if r.order.Automatic() || !r.Members.MayDiscard(used) {
+	if r.order.Automatic() || r.order.RebuildOnly || !r.Members.MayDiscard(used) {
 		return r.end(c, nil)
 	}
 	var done []string
@@ -290,6 +303,9 @@ func (r *rebalancer) complete(c *actors.Context) error {
 }
 
 func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
+	if r.discarded == nil {
+		r.discarded = m.discarded
+	}
 	r.bucketReport().Discarded = append(r.bucketReport().Discarded, m.work.discarded...)
 	if v := r.abort.prepared(m.err); v.action != carryOn {
 		return r.apply(c, v)
@@ -404,12 +420,16 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 		return nil, report, err
 	}
 	var servers []string
+	var docs []store.BucketDoc
 	for _, name := range names {
 		doc, err := p.Buckets.Get(ctx, name)
 		if err != nil {
 			return nil, report, err
 		}
-		servers = lists.Union(servers, doc.Servers)
+		servers, docs = lists.Union(servers, doc.Servers), append(docs, doc)
+	}
+	if order.Rebuild != planner.NoRebuild {
+		names = p.Planner.LeastWorkFirst(ctx, docs, order.Rebuild, order.Avoid)
 	}
 	keep, err := p.Members.TargetNodes(order.Keep)
 	if order.Returning != nil && len(order.Keep) > 0 { // a failed-over node stays in the buckets that have waited for it

@@ -200,7 +200,7 @@ func (l *poll) decideAll(ctx context.Context) []Decision {
 	l.decideEach(ctx, func(vb uint16) *Hold {
 		c := l.caseOf(vb)
 		c.Replaced = l.options.Replaced
-		c.Discard = l.options.Discard
+		c.Discard, c.Reserved = l.options.Discard, l.reservedNodes(l.bucket, vb)
 		decisions[vb] = Decide(c)
 		return decisions[vb].Hold
 	})

@@ -345,7 +345,9 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 				}
 				act(node, mcbp.VBucketMissing, nil)
 			case yes:
-				act(node, mcbp.VBucketMissing, nil)
+				if !slices.Contains(v.reserved, node) || !c.hasData() || !canFollow(v.copies[active], c) {
+					act(node, mcbp.VBucketMissing, nil)
+				}
 			}
 		}
 	}

@@ -210,16 +210,14 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 		return c.Chain, nil // the vbucket has to be repaired first
 	}
 	members := lists.Union(c.Chain.Members(), vbmap.Chain{active}.Members())
-	for _, node := range lists.Exclude(returning, active) {
+	empty := lists.Keep(c.Joining, func(node string) bool { return c.Copies[node].exists() && c.Copies[node].HighSeqno == 0 })
+	for _, node := range lists.Exclude(slices.Concat(returning, empty), members...) {
 		if len(members) >= len(c.Chain) {
 			break
 		}
 		switch contains(c.Copies[active], c.Copies[node]) {
 		case yes:
-			// Compare the copy as the replica that it would become: only on a dead copy are uncommitted durable writes known to have failed.
-			replica := c.Copies[node]
-			replica.State = mcbp.VBucketReplica
-			if !lacksDurable(c.Copies[active], replica) {
+			if canFollow(c.Copies[active], c.Copies[node]) {
 				members = append(members, node)
 			}
 		case unread:
@@ -228,4 +226,11 @@ func Readmit(c ReadmitCase) (vbmap.Chain, *Hold) {
 		}
 	}
 	return vbmap.Chain(members).Aligned(len(c.Chain)), nil
+}
+
+// canFollow reports whether an old copy whose data the active has may become its replica. It is
+// compared as that replica: only on a dead copy are uncommitted durable writes known to have failed.
+func canFollow(active, old Copy) bool {
+	old.State = mcbp.VBucketReplica
+	return !lacksDurable(active, old)
 }

@@ -29,7 +29,8 @@ func TestReadmit(t *testing.T) {
 		"no place is free":                  {vbmap.Chain{"B", "C"}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "C"}},
 		"one place for two":                 {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X"}},
 		"two places for two":                {vbmap.Chain{"B", "", ""}, map[string]Copy{"B": serving, "X": behind, "Y": behind}, vbmap.Chain{"B", "X", "Y"}},
-		"there is nothing in it":            {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty}, vbmap.Chain{"B", ""}},
+		"there is nothing in it":            {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty}, vbmap.Chain{"B", "X"}},
+		"data goes before nothing":          {vbmap.Chain{"B", ""}, map[string]Copy{"B": serving, "X": empty, "Y": behind}, vbmap.Chain{"B", "Y"}},
 		"it is in the chain":                {vbmap.Chain{"B", "X", ""}, map[string]Copy{"B": serving, "X": behind}, vbmap.Chain{"B", "X", ""}},
 		"the active is not active":          {vbmap.Chain{"B", ""}, map[string]Copy{"B": behind, "X": behind}, vbmap.Chain{"B", ""}},
 		"the active does not answer":        {vbmap.Chain{"B", ""}, map[string]Copy{"X": behind}, vbmap.Chain{"B", ""}},
@@ -65,5 +66,16 @@ func TestACopyIsNotReadmittedIntoAConflict(t *testing.T) {
 		}})
 		assert.Nil(t, hold)
 		assert.Equal(t, want, chain, "prepared up to %d", prepared)
+	}
+}
+
+func TestAReservedCopyOnlyStaysIfItCouldBeReadmitted(t *testing.T) {
+	history := []kv.FailoverEntry{{UUID: 3, Seqno: 20}, {UUID: 2, Seqno: 20}, {UUID: 1}}
+	for prepared, want := range map[uint64][]Action{20: nil, 21: {{Node: "n1", State: mcbp.VBucketMissing}}} {
+		decision := Decide(Case{Chain: vbmap.Chain{"n0"}, Reserved: []string{"n1"}, Copies: map[string]Copy{
+			"n0": {State: mcbp.VBucketActive, Topology: [][]string{{"n0"}}, HighSeqno: 27, UUID: 3, FailoverLog: history},
+			"n1": {State: mcbp.VBucketDead, HighSeqno: 21, HighPrepared: prepared, Visible: 20, UUID: 2, FailoverLog: history[1:]},
+		}})
+		assert.Equal(t, Decision{Chain: vbmap.Chain{"n0"}, Actions: want}, decision, "prepared up to %d", prepared)
 	}
 }

@@ -26,6 +26,8 @@ type Case struct {
 	// Replaced are nodes that were failed over earlier. They may still be servers, but don't get back
 	// a vbucket that another node has taken over.
 	Replaced []string
+	// Reserved are nodes whose copies stay outside the chain for a move, unless they have diverged.
+	Reserved []string
 	// Unfenced are the nodes on which an abandoned takeover of this vbucket could not be fenced: their copies may still become
 	// active on their own.
 	Unfenced []string
@@ -48,6 +50,7 @@ type view struct {
 	servers     []string
 	discard     []string
 	replaced    []string
+	reserved    []string
 	unneeded    []string
 	replaceable []string
 	unsaved     []string
@@ -64,6 +67,7 @@ func newView(c Case) *view {
 		fastForward: c.FastForward.Without(c.FailedOver...),
 		discard:     c.Discard,
 		replaced:    c.Replaced,
+		reserved:    c.Reserved,
 		unneeded:    c.Unneeded,
 		replaceable: c.Replaceable,
 		unsaved:     c.Unsaved,

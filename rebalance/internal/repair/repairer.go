@@ -86,6 +86,7 @@ type Limits struct{ Prepare, Query, Apply time.Duration }
 // Repairer brings the copies of buckets back in line with their maps. It may be used for several buckets concurrently.
 type Repairer struct {
 	Env
+	reservations
 	promotions Promotions
 	records    sync.Map // from a bucket's name to its *record
 	// now is the clock for everything that is recorded about copies. Its times keep their monotonic reading, because the wall clock may jump.

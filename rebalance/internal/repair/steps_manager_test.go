@@ -84,8 +84,12 @@ func (m *manager) run(ctx context.Context) bool {
 		return m.move(ctx, vbmap.GracefulFailover(m.doc().Map, m.nodes)[0]) && m.failOver(ctx)
 	case "add back":
 		return m.addBack(ctx)
+	case "move back":
+		target := listOf(m.nodes)
+		m.Reserve("b", []string{"a"}, vbmap.Map{target})
+		return m.rejoin(ctx, "a") && m.move(ctx, target)
 	case "rejoin":
-		return m.rejoin(ctx)
+		return m.rejoin(ctx, m.nodes)
 	}
 	panic(m.kind)
 }
@@ -243,20 +247,20 @@ func (m *manager) addBack(ctx context.Context) bool {
 }
 
 // rejoin prepares the rebalance for a node that has been added back.
-func (m *manager) rejoin(ctx context.Context) bool {
-	if doc := m.doc(); !slices.Contains(doc.Servers, m.nodes) {
-		if m.Workers.Demote(ctx, "b", m.nodes, []uint16{0}) != nil {
+func (m *manager) rejoin(ctx context.Context, node string) bool {
+	if doc := m.doc(); !slices.Contains(doc.Servers, node) {
+		if m.Workers.Demote(ctx, "b", node, []uint16{0}) != nil {
 			return false
 		}
-		changes, err := m.Readmit(ctx, doc, []string{m.nodes})
+		changes, err := m.Readmit(ctx, doc, []string{node})
 		for _, change := range changes {
 			doc.Map[0] = change.New
 		}
-		if err != nil || m.step(theStore, command{verb: "join", nodes: textOf(doc.Servers) + m.nodes, topology: textOf(doc.Map[0])}) != nil {
+		if err != nil || m.step(theStore, command{verb: "join", nodes: textOf(doc.Servers) + node, topology: textOf(doc.Map[0])}) != nil {
 			return false
 		}
 	}
-	return m.janitor(ctx, repair.Options{Discard: []string{m.nodes}, MustSave: true})
+	return m.janitor(ctx, repair.Options{Discard: []string{node}, MustSave: true})
 }
 
 // workers implements [repair.Workers].

@@ -89,6 +89,9 @@ func scenes() (all []scene) {
 		diverged := []string{"a is cut off", "a diverges", "begin failover a", "all faults end"}
 		add("return of an active", scene{returns: true, before: diverged})
 		add("return by command", scene{returns: true, before: append(diverged, "a is added back by command")})
+		add("return after a rebuild", scene{spare: "e", first: operation{"move back", chain}, before: []string{
+			"a is cut off", "begin failover a", "rebuild on e", "all faults end", "a is added back by command",
+		}})
 		add("return of a replica", scene{returns: true, before: []string{last + " is cut off", "begin failover " + last, "all faults end"}})
 	}
 	return append(all, scene{name: "takeover/0", chain: "a", spare: "e", first: operation{"move", "e"}})
@@ -404,6 +407,8 @@ func (x *explorer) follow(t *testing.T, s *state, names ...string) {
 		case "a is added back by command":
 			s.execute("a", command{verb: "demote", flag: true})
 			s.failedOver = ""
+		case "rebuild on e":
+			*s = x.after(s, event{}, func(s *state) { s.manager = x.begin(s.manager, operation{"move", x.chain[1:] + "e"}, &s.world) })
 		case "graceful failover of a":
 			*s = x.after(s, event{}, func(s *state) { s.manager = x.begin(s.manager, operation{"graceful failover", "a"}, &s.world) })
 		default:

@@ -244,6 +244,8 @@ func (w *world) rebalance(ctx context.Context, flags ...string) error {
 	var request rebalance.Request
 	switch {
 	case len(flags) == 0:
+	case flags[0] == "--rebuild-only":
+		request.RebuildOnly = true
 	case flags[0] == "--keep":
 		request.Keep = strings.Split(flags[1], ",")
 	default:

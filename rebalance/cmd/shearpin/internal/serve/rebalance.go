@@ -15,6 +15,10 @@ import (
 // requestOf converts a request for the cluster.
 func requestOf(in client.RebalanceRequest) (rebalance.Request, error) {
 	request := rebalance.Request{Keep: in.Keep, Buckets: in.Buckets, Plan: in.Plan, Force: in.Force, Remove: in.Remove}
+	request.RebuildOnly = in.RebuildOnly
+	if in.RebuildOnly && (in.Plan != nil || len(in.Keep)+len(in.Remove)+len(in.Add) > 0) {
+		return request, &web.FieldError{Field: "rebuild_only", Value: true, Why: "cannot be combined with add, keep, remove or plan"}
+	}
 	if in.Plan != nil && len(in.Keep)+len(in.Remove)+len(in.Buckets) > 0 {
 		return request, &web.FieldError{Field: "plan", Value: "…", Why: "cannot be combined with other fields: the plan has its nodes and buckets"}
 	}
@@ -35,6 +39,9 @@ func blameRemove(in client.RebalanceRequest, err error) error {
 func (m *Manager) plan(ctx context.Context, _ *http.Request, in client.RebalanceRequest) (*rebalance.Plan, error) {
 	if len(in.Add) > 0 {
 		return nil, &web.FieldError{Field: "add", Value: len(in.Add), Why: "planning changes nothing; add the nodes first"}
+	}
+	if in.RebuildOnly {
+		return nil, &web.FieldError{Field: "rebuild_only", Value: true, Why: "a rebuild can't be planned"}
 	}
 	if err := m.checkBucketsExist(ctx, in); err != nil {
 		return nil, err
@@ -71,14 +78,14 @@ func (m *Manager) begin(ctx context.Context, start func(ctx context.Context) (*r
 
 // Begin adds the request's new nodes to the cluster and starts the rebalance.
 func Begin(ctx context.Context, cluster *rebalance.Cluster, in client.RebalanceRequest) (*rebalance.Run, error) {
+	request, err := requestOf(in)
+	if err != nil {
+		return nil, err
+	}
 	for _, node := range in.Add {
 		if err := addNode(ctx, cluster, node); err != nil {
 			return nil, err
 		}
-	}
-	request, err := requestOf(in)
-	if err != nil {
-		return nil, err
 	}
 	run, err := cluster.Rebalance(ctx, request)
 	return run, blameRemove(in, err)

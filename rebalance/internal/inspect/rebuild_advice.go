@@ -1,0 +1,35 @@
+package inspect
+
+import (
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// offerRebuild puts a rebuild before the advice to rebalance, if the survivors can restore durable
+// writes, and a replacement has been added or may be. A node that returns with its copies is faster.
+func (in *Inspector) offerRebuild(ctx context.Context, docs []store.BucketDoc, ways []cluster.Remedy) []cluster.Remedy {
+	i := slices.Index(ways, cluster.Remedy(advice.TooFewReplicas()))
+	if i < 0 || in.AutoFailover.Status().Rebuild != nil {
+		return ways
+	}
+	active := settings.NamesOf(in.Members.Active())
+	for _, doc := range docs {
+		survivors := doc.Map.Nodes()
+		helps := func(chain vbmap.Chain) bool {
+			return !insync.Durable(chain) && insync.Majority(len(survivors), len(chain))
+		}
+		replacing := len(in.Members.FailedOver()) > 0 || len(lists.Exclude(active, survivors...)) > 0
+		if replacing && slices.ContainsFunc(doc.Map, helps) && !in.Orchestrator.HasAddedBack(ctx, doc) {
+			return slices.Insert(ways, i, cluster.Remedy(advice.RebuildFirst()))
+		}
+	}
+	return ways
+}

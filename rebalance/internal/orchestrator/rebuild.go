@@ -1,0 +1,45 @@
+package orchestrator
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// rebuildRoomTimeout is how long the check for room may delay an operator's rebuild.
+const rebuildRoomTimeout = 5 * time.Second
+
+// rebuild starts a rebuild that an operator has asked for.
+func (c *Control) rebuild(ctx context.Context, request cluster.Request) (*Run, error) {
+	order := rebalancer.Order{Request: request, Rebuild: planner.RebuildAll}
+	order.Avoid.Leaving = c.Members.Latest().Healing.Leaving.Emptying()
+	if request.Force {
+		return c.run(ctx, order)
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(request.Buckets) > 0 {
+		docs = slices.DeleteFunc(docs, func(doc store.BucketDoc) bool { return !slices.Contains(request.Buckets, doc.Name) })
+	}
+	checking, cancel := context.WithTimeout(ctx, rebuildRoomTimeout)
+	defer cancel()
+	// As for any rebalance, only a certain shortage is refused here. The run reports silent nodes.
+	if err := c.Planner.CheckRebuildRoom(checking, docs, order.Rebuild, order.Avoid); errors.As(err, new(*cluster.NoRoomError)) {
+		return nil, err
+	}
+	return c.run(ctx, order)
+}
+
+// HasAddedBack reports whether a node has been added back that may have old copies of a bucket.
+func (c *Control) HasAddedBack(ctx context.Context, doc store.BucketDoc) bool {
+	return c.Planner.HasReturning(ctx, doc, settings.NamesOf(c.Members.Active()))
+}

@@ -1,0 +1,57 @@
+package planner
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/capacity"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/insync"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// LeastWorkFirst returns the buckets in the order in which to rebuild them: those that refuse
+// durable writes before the others, and then by the bytes to copy. Buckets share the disks, so that
+// order gives the shortest average wait.
+func (p *Planner) LeastWorkFirst(ctx context.Context, docs []store.BucketDoc, which Rebuild, avoid Avoid) (names []string) {
+	for _, doc := range docs {
+		names = append(names, doc.Name)
+	}
+	if len(names) < 2 {
+		return names
+	}
+	ctx, cancel := context.WithTimeout(ctx, roomTimeout)
+	defer cancel()
+	work, _ := engineconn.Each(names, func(name string) (rebuildWork, error) { // a silent node only makes the estimate worse
+		doc := docs[slices.Index(names, name)]
+		return workOf(doc.Map, Fill(doc, p.Members.Active(), which, avoid), p.survey(ctx, name, doc.Servers)), nil
+	})
+	slices.SortStableFunc(names, func(a, b string) int {
+		return cmp.Or(cmp.Compare(work[a].kind, work[b].kind), cmp.Compare(work[a].bytes, work[b].bytes))
+	})
+	return names
+}
+
+type rebuildWork struct {
+	// kind is RebuildDurable if durable writes wait for the bucket's rebuild, or else RebuildAll.
+	kind  Rebuild
+	bytes uint64
+}
+
+// leastCopyBytes stands for the round trips that even an empty copy needs.
+const leastCopyBytes = 256 << 10
+
+func workOf(from, to vbmap.Map, has map[string]capacity.Node) rebuildWork {
+	work := rebuildWork{kind: RebuildAll}
+	for _, change := range vbmap.Diff(from, to) {
+		if !insync.Durable(change.Old) {
+			work.kind = RebuildDurable
+		}
+		size, copies := has[change.Old.Active()].Copies[uint16(change.VB)], lists.Exclude(change.New.Members(), change.Old...)
+		work.bytes += uint64(len(copies)) * max(size.DiskBytes, size.MemoryBytes, leastCopyBytes)
+	}
+	return work
+}

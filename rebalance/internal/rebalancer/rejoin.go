@@ -1,0 +1,62 @@
+package rebalancer
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// Balancing a bucket can take hours, and durable writes to the later buckets may depend on copies
+// that a returning node already has. So those copies rejoin their chains before the first move.
+
+// readmits reports whether old copies may take free slots without a move. A plan has to start from
+// the map that it was made for.
+func (o *Order) readmits() bool { return o.Plan == nil && o.Rebuild == planner.NoRebuild }
+
+// rejoinAll lets returning nodes rejoin this bucket and the later ones. It works on all at once, so
+// that a small bucket doesn't wait for the warm-up of a large one. It returns the copies that it
+// has discarded in the later buckets, and only this bucket's error: the others get their own turn.
+func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]cluster.Divergence, error) {
+	discarded := map[string]cluster.Divergence{}
+	if len(later) == 0 || !w.order.readmits() {
+		return discarded, nil
+	}
+	var others []*bucketWork
+	var rejoining sync.WaitGroup
+	for _, name := range later {
+		other := &bucketWork{Parts: w.Parts, order: w.order, name: name}
+		others = append(others, other)
+		rejoining.Go(func() {
+			if err := other.rejoin(ctx); err != nil {
+				w.Log.With("part", "rebalancer", "bucket", name).Warn("copies_not_readmitted", "err", err)
+			}
+		})
+	}
+	err := w.rejoin(ctx)
+	rejoining.Wait()
+	for _, other := range others {
+		discarded[other.name] = other.discarded
+	}
+	return discarded, err
+}
+
+// rejoin does nothing unless the bucket has a free slot, and a node that has held it comes back.
+func (w *bucketWork) rejoin(ctx context.Context) error {
+	doc, err := w.Buckets.Get(ctx, w.name)
+	if err != nil || !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return len(c.Members()) < len(c) }) {
+		return err
+	}
+	if err := w.resolve(ctx); err != nil || !w.Planner.HasReturning(ctx, doc, settings.NamesOf(w.kept)) {
+		return err
+	}
+	if err := w.join(ctx); err != nil {
+		return err
+	}
+	_, err = w.repair(ctx) // the preparation repeats the repair, and judges its report
+	return err
+}

@@ -1,0 +1,58 @@
+package repair
+
+import (
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// reservations keep repairs from deleting the old copies of nodes that join a bucket, so that moves
+// can continue from those copies. They apply to every run, because a run may be under way when a
+// node joins. They are not stored: without them, the copies are only built anew.
+type reservations struct {
+	mu       sync.Mutex
+	byBucket map[string]reservation
+}
+
+type reservation struct {
+	nodes []string
+	// target is nil until the rebalance has chosen its map.
+	target vbmap.Map
+}
+
+// Reserve keeps the reusable copies on nodes that are about to join a bucket, and on those that
+// were reserved before, until EndReservations. A target limits that to the copies that it names.
+func (r *reservations) Reserve(bucket string, joining []string, target vbmap.Map) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.byBucket == nil {
+		r.byBucket = map[string]reservation{}
+	}
+	r.byBucket[bucket] = reservation{lists.Union(r.byBucket[bucket].nodes, joining), target}
+}
+
+// HasReservation reports whether any node's copies of a bucket are reserved.
+func (r *reservations) HasReservation(bucket string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.byBucket[bucket].nodes) > 0
+}
+
+// EndReservations lets the next repair delete the copies that no move has used.
+func (r *reservations) EndReservations() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.byBucket = nil
+}
+
+func (r *reservations) reservedNodes(bucket string, vb uint16) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	reserved := r.byBucket[bucket]
+	if int(vb) >= len(reserved.target) {
+		return slices.Clone(reserved.nodes)
+	}
+	return lists.Intersect(reserved.nodes, reserved.target[vb])
+}
