@@ -16,7 +16,7 @@ import (
 // rebalance is running, with a *[PlanChangedError] if the request has a plan that no longer fits, with a *[NotActiveError] if it names a failed-over
 // node, with [ErrNoNodesLeft] if it removes all active nodes, and with an error that wraps store.ErrNotFound if it names an unknown bucket. Unless
 // [Request].Force is set, it fails with a *[NoRoomError] if nodes lack memory or disk space for the new copies. Nodes have 5 s to report their free
-// memory and disk space.
+// memory and disk space. An automatic rebuild or failback is stopped for a request that isn't refused.
 func (c *Cluster) Rebalance(ctx context.Context, request Request) (*Run, error) {
 	run, err := ask(ctx, c, func(ctx context.Context) (*orchestrator.Run, error) {
 		return c.control.Rebalance(ctx, deep.Copy(request))

@@ -339,7 +339,7 @@ func (s *stage) bringBack() {
 		s.waits[next.Node] = next.Obstacle
 	}
 	if s.returns.start(s.snapshot()) != "" {
-		s.State, s.until = cluster.ChangingMembers, s.At.Add(s.saving)
+		s.State, s.Rebuilding, s.until = cluster.ChangingMembers, false, s.At.Add(s.saving)
 	}
 	nodes := s.returns.running
 	switch {

@@ -23,8 +23,9 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 	doc, view := s.Members.Latest(), s.Snapshot()
 	f := &facts{
 		At: now, Settings: s.current(), Healing: doc.Healing, Maintenance: s.Maintenance.On(), HalfIsEnough: s.Shared, Frozen: s.Limits.Frozen,
-		State: view.State, Rebuilding: rebuilding(view), Returning: view.Running != nil && view.Running.Origin.Who == addBackOrigin,
-		Retrying: view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
+		State: view.State, Rebuilding: rebuilding(view),
+		Returning: view.Running != nil && (view.Running.Origin.Who == addBackOrigin || view.Running.Origin.Who == failbackOrigin),
+		Retrying:  view.Retry != nil, Dates: s.datesOf(&doc.Healing, now), Saved: doc.Saved,
 	}
 	var automatic []string
 	for _, m := range doc.Members {
@@ -45,7 +46,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 		}
 	}
 	healthy := !slices.ContainsFunc(f.Nodes, func(n node) bool { return n.Problem != "" || !n.Connected || n.DiskFails || n.DiskWaits > 0 })
-	if f.Settings.Mode == cluster.AutoFailoverOff || healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns) == 0 {
+	if f.Settings.Mode == cluster.AutoFailoverOff || healthy && len(automatic) == 0 && f.Rebuild == nil && len(f.Returns)+len(f.Failbacks) == 0 {
 		return f, nil
 	}
 	var err error
@@ -63,7 +64,7 @@ func (s *Service) gatherFacts(ctx context.Context, now time.Time) (*facts, error
 			f.Held = fmt.Errorf("bucket %q is held: %w", doc.Name, err)
 		}
 	}
-	if addsBack(f.Settings) && len(f.Returns) > 0 {
+	if addsBack(f.Settings) && len(f.Returns)+len(f.Failbacks) > 0 {
 		err = s.findDamage(ctx, f, view)
 	}
 	return f, err
@@ -107,7 +108,7 @@ func (s *Service) ephemeral(ctx context.Context, docs []store.BucketDoc) (names 
 	return names, nil
 }
 
-// findDamage sets f.Conflicts and f.Losses.
+// findDamage sets f.Conflicts, f.Losses and f.OutOfSync.
 func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.View) error {
 	f.Losses = map[string][]cluster.PossibleLoss{}
 	for _, doc := range f.Buckets {
@@ -116,9 +117,12 @@ func (s *Service) findDamage(ctx context.Context, f *facts, view orchestrator.Vi
 				f.Conflicts = lists.Union(f.Conflicts, []string{doc.Name})
 			}
 		}
-		safety, err := s.Janitor.Repairer.Safety(ctx, doc, func(string) bool { return false })
+		safety, err := s.Janitor.Repairer.Safety(ctx, doc, func(name string) bool { return name != "" && len(f.Failbacks) > 0 })
 		if err != nil {
 			return err
+		}
+		if safety.OutOfSync > 0 {
+			f.OutOfSync = append(f.OutOfSync, doc.Name)
 		}
 		for _, loss := range safety.Losses {
 			f.Losses[doc.Name] = append(f.Losses[doc.Name], cluster.PossibleLoss{Since: loss.Since, Found: loss.Found})

@@ -25,11 +25,16 @@ func (s *Service) Process() actors.Process {
 type process struct {
 	actors.Base
 	*Service
-	log      *slog.Logger
-	machine  machine
-	timer    actors.Timer
-	schedule schedule
-	returns  returnMachine
+	log       *slog.Logger
+	machine   machine
+	timer     actors.Timer
+	schedule  schedule
+	returns   returnMachine
+	failbacks failbackMachine
+	// operatorRun is the ID of an operator's last rebalance, and replaced the rebuild that was
+	// pending when it started.
+	operatorRun string
+	replaced    *catalog.PendingRebuild
 	// abandon ends the attempt to add a node back.
 	abandon context.CancelFunc
 	// edits is the queue of changes to store. Those at the front are being written.
@@ -50,8 +55,9 @@ type (
 		plan  plan
 		err   error
 	}
-	rebuildTried struct{ err error }
-	returnTried  struct {
+	rebuildTried  struct{ err error }
+	failbackTried struct{ err error }
+	returnTried   struct {
 		node string
 		err  error
 	}
@@ -69,11 +75,12 @@ func (p *process) Init(c *actors.Context) error {
 		switch e.(type) {
 		case cluster.NodeChanged:
 			return pollDue{}
-		case cluster.FailoverEnded, cluster.RebalanceStarted, cluster.RebalanceEnded:
+		case cluster.FailoverEnded, cluster.RebalanceStarted, cluster.RebalanceBegan, cluster.RebalanceEnded:
 			return e
 		}
 		return nil
 	})
+	p.Janitor.Demotions.Forward(c.Self(), nil)
 	p.timer = c.SendAfter(0, pollDue{})
 	return nil
 }
@@ -112,6 +119,15 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		if m.err != nil && !errors.Is(m.err, errPreempted) {
 			p.log.Warn("node_not_added_back", "node", m.node, "err", m.err)
 			p.record(c, func(h *catalog.Healing) { recordFailedReturn(h, []string{m.node}, now, m.err) })
+		}
+	case catalog.Failback:
+		if addsBack(p.current()) {
+			p.record(c, func(h *catalog.Healing) { h.ExpectFailback(m, now) })
+		}
+	case failbackTried:
+		if m.err != nil { // another operation has begun since the snapshot
+			p.log.Info("failback_postponed", "err", m.err)
+			p.failbacks.running = nil
 		}
 	case edited:
 		if m.err != nil {
@@ -156,6 +172,9 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 	if p.returns.abandons(f) {
 		p.abandon()
 	}
+	for _, name := range p.failbacks.observe(f) {
+		p.record(c, func(h *catalog.Healing) { h.CountCrash(name, now) })
+	}
 	if len(p.edits) > 0 {
 		return // the snapshot may not include the pending edits
 	}
@@ -178,6 +197,20 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 	case startRebuild:
 		failed := p.schedule.failed
 		c.Go(func(ctx context.Context) any { return rebuildTried{p.rebuild(ctx, f, failed)} })
+	}
+	if !p.machine.checking && !p.schedule.starting && p.returns.running == nil {
+		p.beginFailback(c, f)
+	}
+}
+
+// beginFailback gives nodes their actives back if that is due.
+func (p *process) beginFailback(c *actors.Context, f *facts) {
+	if obsolete := f.obsoleteFailbacks(); len(obsolete) > 0 {
+		p.record(c, endFailbacks(obsolete))
+	} else if order := p.failbacks.start(f); order != nil {
+		c.Go(func(ctx context.Context) any {
+			return failbackTried{p.Orchestrator.Start(ctx, p.Orchestrator.NewRun(), *order)}
+		})
 	}
 }
 
@@ -235,20 +268,42 @@ func (p *process) handleEvent(c *actors.Context, event cluster.Event) {
 			p.record(c, func(h *catalog.Healing) { h.AddFailoverStep(e.Report.Ended, outcome(&e.Report)) })
 		}
 	case cluster.RebalanceStarted:
-		active := p.Members.Active()
-		p.record(c, func(h *catalog.Healing) {
-			switch e.Who {
-			case automaticOrigin:
+		switch e.Who {
+		case automaticOrigin:
+			p.record(c, func(h *catalog.Healing) {
 				h.AddFailoverStep(e.At, "rebalance "+e.ID+" has begun to rebuild the replicas")
-			case addBackOrigin:
-			default:
-				h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
-				for _, n := range active { // the operator's rebalance also replaces any add-back rebalance
+			})
+		case addBackOrigin, failbackOrigin:
+		default:
+			p.operatorRun, p.replaced = e.ID, p.Members.Latest().Healing.Rebuild
+			active := p.Members.Active()
+			p.record(c, func(h *catalog.Healing) {
+				for _, n := range active { // the operator's rebalance replaces any add-back rebalance
 					h.EndReturn(n.Name)
 				}
-			}
-		})
+			})
+		}
+	case cluster.RebalanceBegan:
+		if e.ID != p.operatorRun {
+			return
+		}
+		docs, err := p.Buckets.List(c.Ctx())
+		if err != nil { // the rebuild stays pending, and will find out what is left to build
+			p.log.Warn("buckets_unreadable", "err", err)
+			return
+		}
+		p.record(c, func(h *catalog.Healing) { rebalanceBegan(h, e, docs) })
 	case cluster.RebalanceEnded:
+		if e.Report.Who == failbackOrigin {
+			p.record(c, endFailbacks(p.failbacks.handleEnd(&e.Report)))
+			return
+		}
+		if e.Report.Who != automaticOrigin && e.Report.Outcome != cluster.Failed { // its own repairs may have demoted actives
+			p.record(c, func(h *catalog.Healing) { endFailbacksIn(h, e.Report.Buckets) })
+		}
+		if replaced := p.replaced; e.Report.ID == p.operatorRun && p.current().Mode == cluster.AutoFailoverOn {
+			p.record(c, func(h *catalog.Healing) { restoreRebuild(h, &e.Report, replaced) })
+		}
 		docs, err := p.Buckets.List(c.Ctx())
 		allBuckets := err == nil && len(e.Report.Buckets) >= len(docs)
 		if e.Report.Who == addBackOrigin {

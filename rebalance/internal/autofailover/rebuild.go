@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/orchestrator"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/rebalancer"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -90,6 +91,8 @@ func (f *facts) rebuildObstacle() error {
 		return f.Held
 	case err != nil:
 		return err
+	case f.Retrying:
+		return errors.New("a rebalance is waiting for its retry")
 	case f.State != cluster.Idle:
 		return fmt.Errorf("the manager is busy: %s", f.State)
 	}
@@ -181,11 +184,12 @@ func failedBucket(err error) string {
 }
 
 // hasYielded reports whether a rebalance has only ended to make way for something else: the next
-// manager, a failover, or the admission of a restarted node that other buckets were waiting for.
+// manager, a failover, an add-back, an operator's rebalance, or the admission of a restarted node
+// that other buckets were waiting for.
 func hasYielded(r *cluster.Report) bool {
 	restarted, ok := errors.AsType[*cluster.NodeRestartedError](r.Err)
 	return r.Outcome == cluster.Interrupted || errors.As(r.Err, new(*cluster.StoppedByFailover)) ||
-		ok && slices.Contains(r.Nodes.Failed, restarted.Node)
+		errors.Is(r.Err, orchestrator.ErrYielded) || ok && slices.Contains(r.Nodes.Failed, restarted.Node)
 }
 
 // failedCopy returns the new copy that a rebuild has failed to build, unless a whole node is to blame.
@@ -207,6 +211,23 @@ func retryLater(h *catalog.Healing, at time.Time, cause error) {
 	if h.Rebuild != nil {
 		h.Rebuild = &catalog.PendingRebuild{Since: at.UTC().Round(0), Failures: h.Rebuild.Failures + 1}
 		h.AddFailoverStep(at, fmt.Sprintf("the rebuild has failed, and will be tried again: %v", cause))
+	}
+}
+
+// rebalanceBegan cancels the pending work that an operator's rebalance of some buckets replaces.
+func rebalanceBegan(h *catalog.Healing, e cluster.RebalanceBegan, docs []store.BucketDoc) {
+	h.EndFailbacks(func(p catalog.Failback) bool { return slices.Contains(e.Buckets, p.Bucket) })
+	if !slices.ContainsFunc(except(docs, e.Buckets), planner.LacksReplicas) {
+		h.EndRebuild(e.At, "an operator has started a rebalance, which replaces the rebuild")
+	}
+}
+
+// restoreRebuild undoes the cancellation of a rebuild if the operator's rebalance has failed before
+// its first move, which amounts to a refusal.
+func restoreRebuild(h *catalog.Healing, r *cluster.Report, replaced *catalog.PendingRebuild) {
+	if replaced != nil && h.Rebuild == nil && r.Outcome == cluster.Failed && r.Moves == 0 {
+		h.Rebuild = replaced
+		h.AddFailoverStep(r.Ended, "that rebalance has failed before it moved anything, so the rebuild goes on")
 	}
 }
 

@@ -64,10 +64,10 @@ func addsBack(s cluster.AutoFailoverSettings) bool {
 	return s.Mode == cluster.AutoFailoverOn && s.AddBackAfter > 0
 }
 
-// delayOf returns how long a node must be healthy before it is added back. The delay doubles with each earlier failover.
-func delayOf(s cluster.AutoFailoverSettings, p catalog.PendingReturn) time.Duration {
+// delayOf returns how long a node must be healthy before it is added back. The delay doubles with each earlier failover or crash.
+func delayOf(s cluster.AutoFailoverSettings, earlier int) time.Duration {
 	delay := s.AddBackAfter.Duration()
-	for range p.Earlier {
+	for range earlier {
 		delay = min(2*delay, longestDelay)
 	}
 	return delay
@@ -96,7 +96,7 @@ func (m *returnMachine) observe(f *facts) {
 		switch {
 		case next.Running:
 		case n.healthy():
-			next.At = latest(r.healthySince.Add(delayOf(f.Settings, p)), r.retry)
+			next.At = latest(r.healthySince.Add(delayOf(f.Settings, p.Earlier)), r.retry)
 			if err := cmp.Or(f.returnObstacle(p), r.cause); err != nil {
 				next.Obstacle = err.Error()
 			}
@@ -112,7 +112,7 @@ func (m *returnMachine) observe(f *facts) {
 
 // start returns the node to add back now, or "". Call it after observe, unless a failover or rebuild is starting, and pass the attempt's result to tried.
 func (m *returnMachine) start(f *facts) string {
-	if m.running != nil || m.preparing || f.State != cluster.Idle {
+	if m.running != nil || m.preparing {
 		return ""
 	}
 	for i, next := range m.statuses {
@@ -279,10 +279,12 @@ func (f *facts) returnObstacle(p catalog.PendingReturn) error {
 	switch err := f.damage(p); {
 	case err != nil:
 		return err
-	case f.Rebuilding:
+	case f.Rebuilding && (p.AwaitsRebuild || f.State != cluster.Rebalancing):
 		return errors.New("the replicas are being rebuilt")
-	case f.Retrying:
-		return errors.New("a rebalance is waiting for its retry")
+	case f.Rebuilding: // the rebuild would yield
+		idle := *f
+		idle.Rebuilding, idle.State = false, cluster.Idle
+		return idle.returnObstacle(p)
 	}
 	_, err := unobstructed(except(f.Buckets, p.Without), func(doc store.BucketDoc) error { return f.rejoinObstacle(p, doc) })
 	return cmp.Or(f.rebuildObstacle(), err)

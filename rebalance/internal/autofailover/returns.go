@@ -1,6 +1,7 @@
 package autofailover
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,12 +38,18 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 		}
 	}()
 	name, planned := nodes[0], basis.returnOrder(nodes, buckets)
-	if !slices.Contains(basis.addedBack(), name) {
+	isOut := !slices.Contains(basis.addedBack(), name)
+	if isOut {
 		for _, doc := range basis.bucketsFor(name, planned) {
 			if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
 				return &bucketError{err, doc.Name}
 			}
 		}
+	}
+	if err := s.stopRebuild(ctx, name, basis.bucketsFor(name, planned)); err != nil {
+		return err
+	}
+	if isOut {
 		// The orchestrator doesn't cancel the operation when ctx ends. Do that here and wait for it, so that attempts never overlap.
 		err := s.Orchestrator.Exclusively(context.WithoutCancel(ctx), func(running context.Context) error {
 			running, cancel := context.WithCancel(running)
@@ -66,6 +73,33 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 		return err
 	}
 	return s.Orchestrator.Start(context.WithoutCancel(ctx), s.Orchestrator.NewRun(), order) // the caller must learn whether the rebalance has started
+}
+
+// stopRebuild stops a running rebuild for a node that has loaded its buckets, if the node still has
+// at least half of its part of the missing data. Otherwise the survivors' disks together are faster
+// than its own. The node has one chance, so that failing returns can't keep interrupting the rebuild.
+func (s *Service) stopRebuild(ctx context.Context, name string, loaded []store.BucketDoc) error {
+	f, err := s.gatherFacts(ctx, time.Now())
+	if err != nil || !f.Rebuilding {
+		return err
+	}
+	if !addsBack(f.Settings) || !f.Expects(name) || f.returnObstacle(f.Return(name)) != nil {
+		return errPreempted
+	}
+	hasData := s.Planner.ShareOfRebuild(ctx, named(f.Buckets, namesOf(loaded)), name) >= 0.5/float64(len(f.Returns))
+	err = s.edit(ctx, func(h *catalog.Healing) {
+		if p := h.Return(name); h.Expects(name) {
+			p.AwaitsRebuild = true
+			h.SetReturn(p)
+		}
+		if hasData {
+			h.AddReturnStep(name, f.At, "the manager stopped the rebuild, because "+name+" still has its data")
+		}
+	})
+	if err != nil || !hasData {
+		return cmp.Or(err, errPreempted)
+	}
+	return s.Orchestrator.Yield(ctx)
 }
 
 // stillReturning takes a snapshot, and checks the rules again. The orchestrator checks for itself whether it is busy.

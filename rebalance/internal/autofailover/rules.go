@@ -32,9 +32,11 @@ type facts struct {
 	// Ephemeral names the ephemeral buckets. It is only set while an engine has exited.
 	Ephemeral []string
 	// Conflicts are the buckets with vbuckets that an operator has to decide on, and Losses say when each bucket may have lost durable
-	// writes. Both are left out unless a return is pending or a failover begins.
+	// writes. Both are left out unless a return or failback is pending or a failover begins.
 	Conflicts []string
 	Losses    map[string][]cluster.PossibleLoss
+	// OutOfSync are the buckets with a replica that is not proved to be in sync. It is set with Conflicts.
+	OutOfSync []string
 	catalog.Healing
 	Dates dates
 	Saved []cluster.SavedChanges
@@ -42,7 +44,8 @@ type facts struct {
 	Maintenance bool
 	// Held is why a bucket is held, or nil.
 	Held error
-	// State is the orchestrator's state. Rebuilding means that the running rebalance is a rebuild, and Returning that it follows an automatic add-back.
+	// State is the orchestrator's state. Rebuilding means that the running rebalance is a rebuild, and Returning that it is a failback or
+	// follows an automatic add-back.
 	// Retrying means that a failed rebalance is waiting to be retried.
 	State                           cluster.State
 	Rebuilding, Returning, Retrying bool

@@ -30,6 +30,10 @@ type Healing struct {
 	Returns []PendingReturn `json:"returns,omitempty"`
 	Past    []pastFailover  `json:"past,omitempty"`
 	Leaving Leaving         `json:"leaving,omitzero"`
+	// Failbacks are the actives that crashed engines should get back, and Crashes those engines'
+	// crashes of the last day.
+	Failbacks []Failback     `json:"failbacks,omitempty"`
+	Crashes   []pastFailover `json:"crashes,omitempty"`
 	// Incidents are the most recent incidents, oldest first.
 	Incidents []cluster.Incident `json:"incidents,omitempty"`
 }

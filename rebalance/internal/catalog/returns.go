@@ -26,6 +26,8 @@ type PendingReturn struct {
 	Without []string `json:"without,omitempty"`
 	// Emptied lists the ephemeral buckets whose copies on the node were proved gone.
 	Emptied []string `json:"emptied,omitempty"`
+	// AwaitsRebuild means that the node may not stop the rebuild: it has done so once, or lacks the data.
+	AwaitsRebuild bool `json:"awaits_rebuild,omitempty"`
 	// Known has the times of the losses and saved changes that were on record before the failover. They only serve as identifiers.
 	Known []time.Time `json:"known,omitempty"`
 }
@@ -33,7 +35,7 @@ type PendingReturn struct {
 // Precedes reports whether the failover came before the loss or the saved changes dated at. Times aren't compared by order, because clocks may differ.
 func (p PendingReturn) Precedes(at time.Time) bool { return !slices.ContainsFunc(p.Known, at.Equal) }
 
-// pastFailover is an automatic failover of a node.
+// pastFailover is an automatic failover or a crash of a node.
 type pastFailover struct {
 	Node string    `json:"node"`
 	At   time.Time `json:"at"`

@@ -64,7 +64,9 @@ type Janitor struct {
 	*Parts
 	*repair.Repairer
 	Standalone *standaloneBuckets
-	runs       atomic.Int64
+	// Demotions announces the actives that a run has given to their replicas.
+	Demotions actors.Bus[catalog.Failback]
+	runs      atomic.Int64
 }
 
 // New returns a janitor. Its process must be started separately.
@@ -294,7 +296,11 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 		options.ConnectTimeout = commandConnectTimeout
 	}
 	options.Replaced = settings.NamesOf(j.Members.FailedOver())
-	report := janitorReport(bucket, j.Bucket(ctx, bucket, options))
+	result := j.Bucket(ctx, bucket, options)
+	for node, vbs := range result.Demoted {
+		j.Demotions.Publish(catalog.Failback{Node: node, Bucket: bucket, VBuckets: vbs})
+	}
+	report := janitorReport(bucket, result)
 	for i, err := range report.Errs {
 		report.Errs[i] = j.Needed.ExplainFull(err)
 	}

@@ -108,6 +108,7 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if !request.Automatic() { // automatic rebalances have their own retries
 		o.considerRetry(c, request, report)
 	}
+	o.handleDeferred(c)
 }
 
 func (o *orchestrator) logEnd(report cluster.Report) {

@@ -87,7 +87,11 @@ func (c *Control) AddBack(ctx context.Context, name string, edit func(*cluster.M
 	}
 	return c.Warmups.Await(ctx, name, buckets, func(loading context.Context) error {
 		for { // an attempt uses ctx, so that the warm-up's timeout doesn't interrupt it
-			err := c.Exclusively(ctx, func(ctx context.Context) error { return c.addBack(ctx, name, edit) })
+			err := c.checkBeforeYield(ctx, name)
+			if err == nil {
+				work := func(ctx context.Context) (any, error) { return nil, c.addBack(ctx, name, edit) }
+				err = c.call(ctx, urgentCall{operationCall{work: work}})
+			}
 			// An engine that has just answered is not gone, even if the health check hasn't seen it yet.
 			gone := !errors.Is(err, mcbp.StatusTemporaryFailure) &&
 				slices.ContainsFunc(c.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Gone() })
@@ -116,7 +120,10 @@ func (c *Control) addBack(ctx context.Context, name string, edit func(*cluster.M
 			return err
 		}
 		returns = doc.Members[i].Membership != cluster.Active
-		if returns {
+		uncovered := func(b store.BucketDoc) bool {
+			return planner.LacksReplicas(b) && slices.Contains(doc.Healing.Return(name).Without, b.Name)
+		}
+		if returns && !slices.ContainsFunc(docs, uncovered) {
 			doc.Healing.EndRebuild(time.Now(), name+" was added back, so the replicas are left to the next rebalance")
 		}
 		doc.Healing.EndReturn(name)

@@ -24,6 +24,8 @@ type orchestrator struct {
 	machine *orchestratorMachine
 	callers *callers
 	run     *runningRebalance
+	// deferred are the calls that wait for run to yield.
+	deferred []deferredCall
 
 	// janitorReport is the janitor's last report, and janitorTimer starts its next periodic run.
 	janitorReport cluster.JanitorReport
@@ -60,7 +62,8 @@ type (
 	pendingRetryCall struct{}
 	cancelRetryCall  struct{}
 	// idleCall fails if an operation is running, and names that operation.
-	idleCall    struct{}
+	// orYielding ignores a rebalance that would yield.
+	idleCall    struct{ orYielding bool }
 	stopOverdue struct{ run string }
 	// commandRecorded means that a command to a rebalance was recorded for the next manager, or that this failed with err.
 	commandRecorded struct {
@@ -160,7 +163,13 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	case stateCall:
 		from.Reply(o.machine.state)
 	case idleCall:
+		if m.orYielding && o.canYield() {
+			from.Reply(nil)
+			break
+		}
 		from.Fail(o.machine.busy())
+	case urgentCall:
+		return o.handleUrgent(c, from, m.call)
 	default:
 		return o.Base.HandleCall(c, from, msg)
 	}

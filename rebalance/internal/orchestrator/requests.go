@@ -138,7 +138,7 @@ func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run,
 	if err := c.refuseWaiting(ctx, request); err != nil {
 		return nil, err
 	}
-	if err := c.idle(ctx); err != nil {
+	if err := c.call(ctx, idleCall{orYielding: true}); err != nil {
 		return nil, err
 	}
 	if request.RebuildOnly {
@@ -169,7 +169,11 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 	origin := cluster.OriginOf(ctx, order.Who, order.Reason)
 	order.Who, order.Reason = origin.Who, origin.Reason
 	run := c.NewRun()
-	if err := c.Start(ctx, run, order); err != nil {
+	var call any = startCall{run: run, order: order}
+	if len(order.Graceful) == 0 { // a graceful failover builds no replicas, so it can't replace a rebuild
+		call = urgentCall{call}
+	}
+	if err := c.call(ctx, call); err != nil {
 		return nil, err
 	}
 	if c.Resumes() {

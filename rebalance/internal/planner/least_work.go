@@ -44,6 +44,10 @@ type rebuildWork struct {
 // leastCopyBytes stands for the round trips that even an empty copy needs.
 const leastCopyBytes = 256 << 10
 
+func bytesToCopy(size capacity.Size) uint64 {
+	return max(size.DiskBytes, size.MemoryBytes, leastCopyBytes)
+}
+
 func workOf(from, to vbmap.Map, has map[string]capacity.Node) rebuildWork {
 	work := rebuildWork{kind: RebuildAll}
 	for _, change := range vbmap.Diff(from, to) {
@@ -51,7 +55,7 @@ func workOf(from, to vbmap.Map, has map[string]capacity.Node) rebuildWork {
 			work.kind = RebuildDurable
 		}
 		size, copies := has[change.Old.Active()].Copies[uint16(change.VB)], lists.Exclude(change.New.Members(), change.Old...)
-		work.bytes += uint64(len(copies)) * max(size.DiskBytes, size.MemoryBytes, leastCopyBytes)
+		work.bytes += uint64(len(copies)) * bytesToCopy(size)
 	}
 	return work
 }

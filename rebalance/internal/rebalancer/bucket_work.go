@@ -47,9 +47,9 @@ type bucketWork struct {
 	discarded cluster.Divergence
 }
 
-// balances reports whether the bucket gets a balanced map. Graceful failovers and rebuilds don't compute one.
+// balances reports whether the bucket gets a balanced map. Graceful failovers, rebuilds and failbacks don't compute one.
 func (w *bucketWork) balances() bool {
-	return len(w.order.Graceful) == 0 && w.order.Rebuild == planner.NoRebuild
+	return len(w.order.Graceful) == 0 && w.order.Rebuild == planner.NoRebuild && w.order.Failbacks == nil
 }
 
 // resolve decides which nodes should hold the bucket.
@@ -196,6 +196,8 @@ func (w *bucketWork) target(ctx context.Context, doc store.BucketDoc) (vbmap.Map
 		return planner.GracefulTarget(doc, w.order.Graceful)
 	case w.order.Rebuild != planner.NoRebuild:
 		return planner.Fill(doc, w.kept, w.order.Rebuild, w.order.Avoid), nil
+	case w.order.Failbacks != nil:
+		return planner.FailbackTarget(doc, w.order.Failbacks...), nil
 	case chosen && vbmap.Validate(earlier, rules) == nil: // the target of an earlier rebalance still fits
 		return earlier, nil
 	case w.order.Plan != nil:

@@ -77,6 +77,8 @@ type Order struct {
 	// Returning makes this the rebalance after an automatic add-back. It lists, by bucket, the nodes that get their vbuckets back; no other node
 	// joins. Their diverged copies are deleted once they are saved. Leaving lists the nodes to empty, because an operator had begun to do that.
 	Returning, Leaving map[string][]string
+	// Failbacks restricts the rebalance to making these replicas active again.
+	Failbacks []catalog.Failback
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.
 	Targets map[string]vbmap.Map
 	// First, Fruitless and Paused are set if this continues another rebalance. First is the ID of the first one, and Fruitless
@@ -88,7 +90,12 @@ type Order struct {
 
 // Automatic reports whether the manager has started the rebalance by itself. Such a rebalance must not apply changes that an operator has only prepared.
 func (o *Order) Automatic() bool {
-	return o.Rebuild != planner.NoRebuild && !o.RebuildOnly || o.Returning != nil
+	return o.Yields() || o.Returning != nil
+}
+
+// Yields reports whether an add-back or an operator's rebalance may stop the rebalance.
+func (o *Order) Yields() bool {
+	return o.Rebuild != planner.NoRebuild && !o.RebuildOnly || o.Failbacks != nil
 }
 
 // Command is a command to a running rebalance. It is sent as a call, which is answered when the command has been carried out or refused.

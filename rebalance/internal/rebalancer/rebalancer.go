@@ -442,7 +442,7 @@ func (p *Parts) recordStart(ctx context.Context, report cluster.Report, order Or
 	switch {
 	case order.Plan != nil:
 		kept = planner.NodeNames(order.Plan)
-	case len(order.Graceful) > 0, order.Rebuild != planner.NoRebuild:
+	case len(order.Graceful) > 0, order.Rebuild != planner.NoRebuild, order.Failbacks != nil:
 		kept = lists.Exclude(servers, order.Graceful...)
 	}
 	report.Nodes.Failed = settings.NamesOf(p.Members.FailedOver())

@@ -2,13 +2,11 @@ package rebalancer
 
 import (
 	"context"
-	"slices"
 	"sync"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
-	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
 // Balancing a bucket can take hours, and durable writes to the later buckets may depend on copies
@@ -48,7 +46,7 @@ func (w *bucketWork) rejoinAll(ctx context.Context, later []string) (map[string]
 // rejoin does nothing unless the bucket has a free slot, and a node that has held it comes back.
 func (w *bucketWork) rejoin(ctx context.Context) error {
 	doc, err := w.Buckets.Get(ctx, w.name)
-	if err != nil || !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return len(c.Members()) < len(c) }) {
+	if err != nil || !planner.LacksReplicas(doc) {
 		return err
 	}
 	if err := w.resolve(ctx); err != nil || !w.Planner.HasReturning(ctx, doc, settings.NamesOf(w.kept)) {

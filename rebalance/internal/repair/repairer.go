@@ -112,6 +112,8 @@ type Result struct {
 	Kept, Discarded map[uint16][]string
 	// KeptChanges and DiscardedChanges say how far those copies have diverged from their actives.
 	KeptChanges, DiscardedChanges cluster.Divergence
+	// Demoted has, by node, the actives that have become replicas because another copy had more data.
+	Demoted map[string][]uint16
 	// Losses are changes that may be missing now, because no better copy was left.
 	Losses []cluster.PossibleLoss
 	// Problems are errors that affect the whole bucket, and a *[cluster.NodesError] for each step that failed on some nodes.
@@ -152,7 +154,7 @@ type run struct {
 func (r *Repairer) begin(bucket string) *run {
 	return &run{
 		Repairer: r, bucket: bucket, rollBack: map[vbmap.Stream]bool{},
-		result: Result{Held: map[uint16]*Hold{}, Kept: map[uint16][]string{}, Discarded: map[uint16][]string{}},
+		result: Result{Held: map[uint16]*Hold{}, Kept: map[uint16][]string{}, Discarded: map[uint16][]string{}, Demoted: map[string][]uint16{}},
 	}
 }
 
@@ -282,6 +284,10 @@ func (r *run) commit(ctx context.Context, decisions []Decision, answers map[stri
 	}
 	for _, change := range changes {
 		r.doc.Map[change.VB] = change.New
+		old, heir := change.Old.Active(), change.New.Active()
+		if moved := r.doc.Target != nil && r.doc.Target[change.VB].Active() == heir; !moved && slices.Contains(change.New.Replicas(), old) {
+			r.result.Demoted[old] = append(r.result.Demoted[old], uint16(change.VB))
+		}
 	}
 	r.result.Chains += len(changes)
 	r.Maps.Changed(r.bucket)

@@ -1,0 +1,64 @@
+package catalog
+
+import (
+	"slices"
+	"time"
+)
+
+// Failback lists actives that a node has lost to their replicas, because it came back from a crash
+// with less data. The node is still in their chains.
+type Failback struct {
+	Node     string   `json:"node"`
+	Bucket   string   `json:"bucket"`
+	VBuckets []uint16 `json:"vbuckets"`
+}
+
+// ExpectFailback records demoted actives, except those that the node only had in place of another
+// node. It counts a crash, unless the node was waiting for actives already.
+func (h *Healing) ExpectFailback(demoted Failback, at time.Time) {
+	for _, earlier := range h.Failbacks {
+		if earlier.Bucket == demoted.Bucket {
+			isOwed := func(vb uint16) bool { return slices.Contains(earlier.VBuckets, vb) }
+			demoted.VBuckets = slices.DeleteFunc(slices.Clone(demoted.VBuckets), isOwed)
+		}
+	}
+	if len(demoted.VBuckets) == 0 {
+		return
+	}
+	if !slices.Contains(h.FailbackNodes(), demoted.Node) {
+		h.CountCrash(demoted.Node, at)
+	}
+	h.Failbacks = append(slices.Clip(h.Failbacks), demoted)
+}
+
+// FailbackNodes returns the nodes that wait for actives.
+func (h *Healing) FailbackNodes() (nodes []string) {
+	for _, f := range h.Failbacks {
+		nodes = append(nodes, f.Node)
+	}
+	slices.Sort(nodes)
+	return slices.Compact(nodes)
+}
+
+// EndFailbacks drops some of the pending failbacks.
+func (h *Healing) EndFailbacks(ends func(Failback) bool) {
+	if slices.ContainsFunc(h.Failbacks, ends) {
+		h.Failbacks = slices.DeleteFunc(slices.Clone(h.Failbacks), ends)
+	}
+}
+
+// CountCrash records a crash, and forgets those that are more than a day older.
+func (h *Healing) CountCrash(node string, at time.Time) {
+	h.Crashes = slices.DeleteFunc(slices.Clone(h.Crashes), func(p pastFailover) bool { return at.Sub(p.At) > 24*time.Hour })
+	h.Crashes = append(h.Crashes[max(0, len(h.Crashes)-keptFailovers+1):], pastFailover{node, at.UTC().Round(0)})
+}
+
+// CrashesOf counts the recorded crashes of a node.
+func (h *Healing) CrashesOf(node string) (count int) {
+	for _, crash := range h.Crashes {
+		if crash.Node == node {
+			count++
+		}
+	}
+	return count
+}

@@ -1,0 +1,100 @@
+package orchestrator
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+)
+
+// An automatic rebuild or failback yields to an add-back and to an operator's rebalance. It is
+// stopped, and the request is handled as soon as it has ended. Its work stays pending, so it starts
+// again unless the request cancels it.
+
+// ErrYielded is the error in the report of a rebalance that has yielded.
+var ErrYielded = fmt.Errorf("%w, to make way for an add-back or another rebalance", cluster.ErrStopped)
+
+// urgentCall wraps a call to which the running rebalance may have to yield.
+type urgentCall struct{ call any }
+
+type deferredCall struct {
+	from actors.From
+	call any
+}
+
+// Yield stops an automatic rebuild or failback, and waits for its end. It fails if any other
+// operation is running.
+func (c *Control) Yield(ctx context.Context) error { return c.call(ctx, urgentCall{idleCall{}}) }
+
+func (o *orchestrator) canYield() bool { return o.run != nil && o.run.order.Yields() }
+
+func (o *orchestrator) handleUrgent(c *actors.Context, from actors.From, call any) error {
+	if !o.canYield() {
+		return o.HandleCall(c, from, call)
+	}
+	o.deferred = append(o.deferred, deferredCall{from, call})
+	if o.machine.moving() {
+		o.run.stopped = ErrYielded
+		o.perform(c, o.machine.stop(o.callers.newID(), o.run.id))
+	}
+	return nil
+}
+
+// handleDeferred is called when a rebalance has ended. If a failover was waiting too, it has begun
+// by now, and the calls are refused.
+func (o *orchestrator) handleDeferred(c *actors.Context) {
+	deferred := o.deferred
+	o.deferred = nil
+	for _, d := range deferred {
+		if err := o.HandleCall(c, d.from, d.call); err != nil {
+			d.from.Fail(err)
+		}
+	}
+}
+
+// checkBeforeYield returns why a node can't be added back, as far as that is known without stopping
+// the running rebalance.
+func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
+	if err := c.call(ctx, idleCall{orYielding: true}); err != nil || c.CurrentRun() == nil {
+		return err
+	}
+	if _, err := c.Members.Named([]string{name}); err != nil {
+		return err
+	}
+	for range rechecks {
+		if c.absence(name) == nil {
+			return nil
+		}
+		health.CheckNow(c.System, []string{name})
+		if !timing.Sleep(ctx, recheckInterval) {
+			return context.Cause(ctx)
+		}
+	}
+	return c.absence(name)
+}
+
+// A node that counts as down is checked again for a moment, because it may have just started.
+const (
+	rechecks        = 12
+	recheckInterval = 250 * time.Millisecond
+)
+
+// absence returns an error if a node is gone or warming up.
+func (c *Control) absence(name string) error {
+	for _, n := range c.NodeStatuses() {
+		switch {
+		case n.Node != name:
+		case n.Problem == cluster.NodeWarmingUp:
+			return &cluster.NodeError{Node: name, Err: fmt.Errorf("%s: %w", n.Reason, mcbp.StatusTemporaryFailure)}
+		case n.Gone():
+			return &cluster.NodeError{Node: name, Err: nodes.DownError(n, nil)}
+		}
+	}
+	return nil
+}
