@@ -23,7 +23,9 @@
 // leaves an empty slot, which the next rebalance fills.
 //
 // A vbucket is only repaired once every node of both its chains has answered, or all nodes if none of those has the active copy. Failed-over
-// nodes don't count. The map is written first. Then unwanted streams are closed, states are set, surplus copies whose data is on the active
+// nodes don't count, and replicas that have everything replace a restarted active without the others.
+//
+// The map is written first. Then unwanted streams are closed, states are set, surplus copies whose data is on the active
 // are deleted, and streams are opened. So even an interrupted repair never makes a second active or deletes the last copy of a write.
 //
 // # Nodes that return

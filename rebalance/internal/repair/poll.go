@@ -101,7 +101,17 @@ func (l *poll) caseOf(vb uint16) Case {
 		}
 		c.Copies[node] = own
 	}
+	if len(c.Copies) < len(c.Servers) && l.canReplaceActive(c) {
+		c.Unneeded = lists.Exclude(c.Servers, c.Chain...)
+	}
 	return c
+}
+
+// canReplaceActive reports whether the active may have lost changes in a restart, but its replicas
+// have every acknowledged change. As in a failover, servers outside the chain then don't matter:
+// only a move could have made one of them active, and a move leaves a fast-forward chain.
+func (l *poll) canReplaceActive(c Case) bool {
+	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && l.known.Lacks(c.VB, c.Chain, c.Chain.Replicas()) == nil
 }
 
 // unanswered reports whether a request failed because the node did not answer. A refusal is an answer.
