@@ -13,3 +13,11 @@ func Buckets(names []string) string {
 	}
 	return "buckets " + And(quoted)
 }
+
+// QuotaForReplicas is for a bucket whose missing replicas don't fit into its quota.
+func QuotaForReplicas(bucket string, bytes int64) Advice {
+	return Advice{
+		"To make room for the missing replicas, add a node, or raise the quota if the machines have the memory",
+		command("buckets edit", bucket, "--quota", strconv.FormatInt(bytes>>20, 10)+"MiB"),
+	}
+}

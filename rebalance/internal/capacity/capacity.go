@@ -4,6 +4,7 @@ package capacity
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
@@ -228,3 +229,25 @@ func QuotaWarning(m health.Memory, quota uint64) string {
 
 // keysShare is the percentage of a quota that keys may take. Engines need the rest for hash tables, checkpoints and values.
 const keysShare = 50
+
+// QuotaForReplicas returns 0 if so many nodes have the memory for all replicas of a bucket, or else
+// a quota in whole MiB that leaves a fifth to spare. Unlike [Judge], it needs neither a plan nor a
+// query, because it assumes that all copies have the same size.
+func QuotaForReplicas(b cluster.BucketStatus, nodes int, memoryOn func(node string) health.Memory) int64 {
+	var used, copies float64
+	for node, count := range b.Map.Nodes {
+		if m := memoryOn(node); m.Full > 0 {
+			used += float64(m.Documents) * float64(m.Quota) / float64(m.Full) // engines can't fill their whole quota
+			copies += float64(count.Active + count.Replica)
+		}
+	}
+	if copies == 0 || nodes == 0 || b.QuotaBytes == 0 {
+		return 0
+	}
+	wanted := (b.VBuckets - b.Map.Lost) * min(b.Replicas+1, nodes)
+	needed := used / copies * math.Ceil(float64(wanted)/float64(nodes))
+	if needed <= float64(b.QuotaBytes) {
+		return 0
+	}
+	return int64(math.Ceil(needed/0.8/(1<<20))) << 20
+}

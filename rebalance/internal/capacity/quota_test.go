@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 )
 
@@ -15,4 +16,16 @@ func TestQuotaWarning(t *testing.T) {
 	documents := health.Memory{Documents: 600}
 	assert.Contains(t, QuotaWarning(documents, 500), "its documents take 120%")
 	assert.Empty(t, QuotaWarning(documents, 1000))
+}
+
+func TestAQuotaIsOnlySuggestedIfTheReplicasDoNotFit(t *testing.T) {
+	const mib = 1 << 20
+	b := cluster.BucketStatus{VBuckets: 12, Replicas: 1, QuotaBytes: 100 * mib}
+	b.Map.Nodes = map[string]cluster.CopyCount{"n0": {Active: 6, Replica: 2}, "n1": {Active: 6, Replica: 2}}
+	memory := func(string) health.Memory {
+		return health.Memory{Quota: 100 * mib, Full: 93 * mib, Documents: 64 * mib}
+	}
+	assert.EqualValues(t, 130*mib, QuotaForReplicas(b, 2, memory), "96 MiB of documents need a quota of 103.2 MiB")
+	assert.Zero(t, QuotaForReplicas(b, 3, memory))
+	assert.Zero(t, QuotaForReplicas(b, 2, func(string) health.Memory { return health.Memory{} }), "nothing is known")
 }

@@ -102,6 +102,13 @@ func (m *Monitor) Documents(node, bucket string) *uint64 {
 	return m.usage[node][bucket].Active
 }
 
+// Memory returns the last known memory usage of a bucket on a node, or the zero value.
+func (m *Monitor) Memory(node, bucket string) Memory {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.usage[node][bucket].Memory
+}
+
 // FreeDisk returns the free space for the files of a bucket on a node, or nil if it is unknown.
 func (m *Monitor) FreeDisk(node, bucket string) *uint64 {
 	m.mu.Lock()

@@ -210,7 +210,9 @@ func adviceForMissingCopies(
 		ways = remedies(advice.Lost(failedOver[0]), advice.GiveUp(failedOver[0]))
 	case returned:
 		ways = remedies(advice.LostReturned())
-	case held || lost || !short:
+	case lost && !held:
+		ways = remedies(advice.LostForGood())
+	case held || !short:
 	case room:
 		ways = remedies(advice.TooFewReplicas())
 	default:

@@ -56,6 +56,7 @@ type Parts struct {
 	Health interface {
 		Node(name string) health.Node
 		Documents(node, bucket string) *uint64
+		Memory(node, bucket string) health.Memory
 	}
 	// Engines is only used for queries.
 	Engines      enginecmd.Send

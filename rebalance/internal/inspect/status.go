@@ -91,7 +91,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for _, doc := range docs {
 		settled = settled && in.Guard.Problem(nodes.Change, doc.Name, "") == nil
 		for _, why := range now.Repairs[doc.Name].Bucket.Held {
-			held = held || cluster.KindOfHold(why) != cluster.HeldWaiting // the nodes that it waited for are up or failed over by now
+			// The nodes that the janitor waited for are up or failed over by now, and the map shows lost vbuckets.
+			kind := cluster.KindOfHold(why)
+			held = held || kind != cluster.HeldWaiting && kind != cluster.HeldLost
 		}
 	}
 	plans := in.plans(ctx, docs, status.Returns)
@@ -142,6 +144,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		bucket.Map.Moving, bucket.Map.Planning = in.toMove(planning, doc, now)
 		status.Buckets = append(status.Buckets, bucket)
 	}
+	status.Advice = append(in.adviceForRoom(status), status.Advice...)
 	return status, nil
 }
 
