@@ -322,7 +322,9 @@ func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket
 		if !maps.Equal(promoted, b.Promoted) || shortened != b.Shortened || notDurable != b.NotDurable {
 			w.accusef("the failover has promoted %v, shortened %d chains and left %d without a majority, but reports %+v", promoted, shortened, notDurable, b)
 		}
-		if len(b.Losses) > 0 && !report.AllowUnsafe {
+		lostAlready := w.bucket(b.Name).Kind == rebalance.Ephemeral &&
+			slices.ContainsFunc(report.Nodes, func(node string) bool { return w.machines[node].hasExited.Load() })
+		if len(b.Losses) > 0 && !report.AllowUnsafe && !lostAlready {
 			w.accusef("a failover that wasn't allowed to lose anything reports %v", b.Losses)
 		}
 	}

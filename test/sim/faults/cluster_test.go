@@ -116,6 +116,8 @@ type machine struct {
 	diskRate int64
 	// starts counts the starts of the engine.
 	starts int
+	// hasExited means that the engine has ended at least once.
+	hasExited atomic.Bool
 	// isolated means that the manager hears nothing of the machine, not even through other nodes.
 	isolated bool
 	// abandoned means that it was failed over while the manager couldn't reach it. That ends the streams on which other nodes heard it.
@@ -175,6 +177,7 @@ func (w *world) close() {
 	w.stopManager()
 	for _, m := range w.machines {
 		w.killAgent(m)
+		w.mendDisk(m)
 		if m.engine != nil {
 			assert.NoError(w.t, m.engine.Close())
 		}
@@ -203,6 +206,7 @@ func (w *world) stopEngine(m *machine) {
 	w.ledger.failed(m.name, time.Now())
 	require.NoError(w.t, m.engine.Close())
 	m.engine, m.frozen = nil, false
+	m.hasExited.Store(true)
 	w.markExited(m, true)
 }
 

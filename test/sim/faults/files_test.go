@@ -271,7 +271,7 @@ func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 	})
 }
 
-var everyInterruption = flag.Bool("every-interruption", false, "try all interruptions at each point of the step files, not just one")
+var everyInterruption = flag.Bool("every-interruption", false, "try all interruptions at each point of an operation, not just a sample")
 
 func TestInterruptionsAtEveryPointOfTheStepFiles(t *testing.T) {
 	t.Parallel()

@@ -125,6 +125,10 @@ func (w *world) enter(words []string) string {
 		err = w.manager.AddNode(ctx, w.node(words[2]))
 	case words[0] == "nodes" && words[1] == "remove":
 		err = w.manager.RemoveNode(ctx, words[2])
+	case words[0] == "buckets": // edit NAME --quota SIZE
+		mib, unreadable := strconv.ParseInt(strings.TrimSuffix(words[4], "MiB"), 10, 64)
+		require.NoError(w.t, unreadable)
+		_, err = w.manager.EditBucket(ctx, words[2], rebalance.BucketEdit{QuotaBytes: new(mib << 20)})
 	case words[0] == "auto-failover":
 		err = w.manager.ResetAutoFailover(ctx)
 	case words[0] == "stop":

@@ -174,7 +174,7 @@ func (w *world) causeOf(o outage, status rebalance.Status) string {
 		return "the manager may not act"
 	case len(w.nodesThatAre(impaired, servers)) > 0:
 		return "a disk, an agent or a link is impaired"
-	case len(up) == len(chain.Members()) && (!o.readable || isMajority(up, chain)) && (len(down) == 0 || !w.hasUnfinishedMoves(b.Name)):
+	case len(up) == len(chain.Members()) && (!o.readable || isMajority(up, chain)) && !w.dependsOn(down, o.vbucket):
 		return ""
 	case status.AutoFailover == nil || status.AutoFailover.Mode != rebalance.AutoFailoverOn:
 		return "automatic failover is off"
@@ -192,11 +192,18 @@ func (w *world) isUndisturbed(chain vbmap.Chain) bool {
 	return chain.Active() != vbmap.Undefined && w.machines[chain.Active()].changed.IsZero() && len(w.manager.Incidents()) == 0
 }
 
-// hasUnfinishedMoves reports whether a node outside a chain may have taken over its vbucket.
-func (w *world) hasUnfinishedMoves(bucket string) bool {
-	doc, err := w.maps.Get(w.t.Context(), bucket)
+// dependsOn reports whether a vbucket may have to wait for nodes that are down and outside its
+// chain. They may have taken it over in a move, or have a stray copy that is the best one left. And
+// a restarted engine is admitted for the whole bucket, once all its copies have been compared.
+func (w *world) dependsOn(down []string, at vbucket) bool {
+	doc, err := w.maps.Get(w.t.Context(), at.bucket)
 	require.NoError(w.t, err)
-	return doc.Target != nil
+	return slices.ContainsFunc(down, func(absent string) bool {
+		since, members := w.machines[absent].failed.Add(-catchUpTime), doc.Map[at.vb].Members()
+		disturbed := slices.DeleteFunc(slices.Clone(members), func(node string) bool { return w.machines[node].changed.Before(since) })
+		isShared := func(c vbmap.Chain) bool { return c.Contains(absent) && slices.ContainsFunc(disturbed, c.Contains) }
+		return doc.Target != nil || isMajority(disturbed, members) || slices.ContainsFunc(doc.Map, isShared)
+	})
 }
 
 func needsDecision(status rebalance.Status, at vbucket) bool {

@@ -74,11 +74,17 @@ var (
 )
 
 // obey does what the status advises and nothing else, until there is no outage. Unlike
-// [world.recover], it only repairs the machines that the advice names, and never those in lost.
+// [world.recover], it only repairs the machines that the advice names, and never those in lost,
+// which the operator switches off if they are impaired.
 func (w *world) obey(lost []string) {
 	var done []string
+	for _, node := range lost {
+		if w.conditionOf(w.machines[node]) == impaired {
+			w.step("kill " + node)
+		}
+	}
 	w.discards = true
-	if !within(2*healTime, func() bool {
+	if !within(healTime, func() bool {
 		if len(w.outages()) == 0 {
 			return true
 		}
@@ -114,7 +120,7 @@ func (w *world) obeyOnce(lost []string) string {
 			return fmt.Sprint("repair ", named)
 		case len(words) > 0 && !strings.Contains(advice.Command, "NAME="):
 			// The operator accepts the losses that a check shows.
-			return w.step(strings.NewReplacer("--allow-unsafe --check", "--allow-unsafe", "--check", "--allow-unsafe").Replace(advice.Command))
+			return w.step(strings.TrimSuffix(advice.Command, " --check"))
 		}
 	}
 	return "wait"
