@@ -2,6 +2,7 @@ package console_test
 
 import (
 	"bytes"
+	"strings"
 	"testing"
 	"time"
 
@@ -87,4 +88,12 @@ func TestAMoveIsShownAsFarAsItIsKnown(t *testing.T) {
 		assert.Contains(t, out.String(), "orders vb 59 n0→n4: "+c.want+"\n")
 		assert.Contains(t, out.String(), "(vb 59: "+c.want+")\n")
 	}
+}
+
+func TestTheStatusShortensALongListOfMoves(t *testing.T) {
+	var out bytes.Buffer
+	progress := &rebalance.Progress{InFlight: make([]rebalance.MoveStatus, 512)}
+	console.New(&out, false).Status(client.Status{Status: rebalance.Status{Progress: progress}})
+	assert.Equal(t, 40, strings.Count(out.String(), " vb 0 "))
+	assert.Contains(t, out.String(), "and 472 more")
 }

@@ -18,6 +18,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 )
 
+// shownMoves keeps the hundreds of moves of a set from burying the rest of the status.
+const shownMoves = 40
+
 // Status prints what the manager is doing, the state of its nodes and buckets, and any problems with its configuration.
 func (c *Console) Status(whole client.Status) {
 	s, managers := whole.Status, whole.Managers
@@ -36,8 +39,11 @@ func (c *Console) Status(whole client.Status) {
 			if s.Origin != nil && *s.Origin != (rebalance.Origin{}) {
 				fmt.Fprintf(w, "\t%s\n", askedFor(s.Origin.Who, s.Origin.Reason))
 			}
-			for _, m := range p.InFlight {
+			for _, m := range p.InFlight[:min(len(p.InFlight), shownMoves)] {
 				fmt.Fprintf(w, "  moves\t%s vb %d %s→%s: %s\n", m.Bucket, m.VB, orDash(m.From), m.To, stepOf(m))
+			}
+			if more := len(p.InFlight) - shownMoves; more > 0 {
+				fmt.Fprintf(w, "  moves\tand %d more; --json lists all\n", more)
 			}
 		}
 		if r := s.LastReport; r != nil {
