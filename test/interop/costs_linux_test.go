@@ -33,7 +33,7 @@ var (
 	costsKeep      = flag.String("costs.keep", "", "a folder for the logs and reports of each turn")
 	costsProfile   = flag.Bool("costs.profile", false, "also keep a CPU profile of managers, agents and engines there; needs perf")
 	costsVBuckets  = flag.Int("costs.vbuckets", 1024, "the vbuckets of each bucket, except in the rows data and slow")
-	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching, size, faults, kill and restart; the other rows need 4")
+	costsNodes     = flag.Int("costs.nodes", 4, "the nodes in the rows watching, size, faults, kill, rebuild and restart; the other rows need 4")
 	costsMegabytes = flag.Int("costs.megabytes", 1000, "how much the row data moves; the engines need four times as much memory")
 )
 
@@ -41,7 +41,7 @@ var (
 // figures are medians; -benchtime 3x makes three rounds. "own" is the CPU time of managers and agents. With -costs.before, each figure is also reported
 // for that program (before-…), and as a ratio to it (x-…).
 //
-// With GODEBUG=http2debug=2, the manager logs its writes to agents, and the row empty counts them: a batch of commands is one request.
+// With GODEBUG=http2debug=2, the manager logs its writes to agents, and the rows empty and rebuild count them: a batch of commands is one request.
 // That distorts the other figures.
 func BenchmarkCosts(b *testing.B) {
 	for _, row := range []struct {
@@ -56,6 +56,8 @@ func BenchmarkCosts(b *testing.B) {
 		{"sdk", (*turn).movesUnderLoad},
 		{"kill-one-bucket", func(t *turn) map[string]float64 { return t.failover(1) }},
 		{"kill-ten-buckets", func(t *turn) map[string]float64 { return t.failover(10) }},
+		{"rebuild-one-bucket", func(t *turn) map[string]float64 { return t.rebuild(1) }},
+		{"rebuild-ten-buckets", func(t *turn) map[string]float64 { return t.rebuild(10) }},
 		{"restart", (*turn).restart},
 		{"slow-disk-2ms", func(t *turn) map[string]float64 { return t.share(slowness{diskRate: 3e6, delay: 2 * time.Millisecond}) }},
 		{"slow-disk-20ms", func(t *turn) map[string]float64 {
