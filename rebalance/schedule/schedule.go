@@ -20,6 +20,7 @@ type Limits struct {
 	// turn out to be nearly empty.
 	BackfillsPerNode int
 	// MovesPerNode bounds the moves in flight that have one node as their old or new active; 0 means 64.
+	// If both limits are 0, a rebalance rebuilds up to 512 nearly empty vbuckets per node together.
 	MovesPerNode int
 	// MovesPerCompaction is how many moves of actives a node may take part in before it has to be compacted; see [Schedule.Compactions]. Only view
 	// indexes need that; 0 means never.
