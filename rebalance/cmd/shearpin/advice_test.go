@@ -63,7 +63,7 @@ var stories = map[string]func(t *testing.T){
 		c.reads(c.says("shearpin status", "cannot accept durable writes"), advice.RebuildFirst())
 		c.follow(c.says("shearpin plan", "vbuckets move"), advice.RebuildFirst())
 		assert.NotContains(t, c.says("shearpin plan", "vbuckets move"), advice.RebuildFirst().Command)
-		c.follow(c.says("shearpin status", "not balanced"), advice.NotBalanced()[1])
+		c.follow(c.says("shearpin explain orders 0", "n3 will get a share"), advice.NotBalanced()[1])
 		c.requireDocuments()
 	},
 	"a node hangs in the middle of a failover": func(t *testing.T) {
