@@ -209,10 +209,18 @@ func TestAnActiveInsideASnapshotIsLoadedAtItsLastCompleteOne(t *testing.T) {
 	assert.Equal(t, "5", b.stat("checkpoint", "vb_3:id_1:snap_start"))
 	assert.Equal(t, "5", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
 	assert.EqualValues(t, 15, b.copyOf(3).PersistedSeqno)
+
+	// Engine 8.0.1 applies each write that is below the snapshot's end, but then closes the connection.
 	b.admit()
+	for seqno := 16; seqno < 20; seqno++ {
+		if _, err := connect(t, b.node.endpoint, b.name).Set(t.Context(), 3, fmt.Sprint("late", seqno), nil, 0, 0, 0); err != nil {
+			require.ErrorIs(t, err, kv.ErrClosed)
+			t.Log("the connection was closed at seqno", seqno)
+		}
+	}
 	b.fill(3, 1)
 	b.persist(3)
-	assert.Equal(t, "16", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
+	assert.Equal(t, "20", b.stat("vbucket-seqno", "vb_3:last_persisted_snap_start"))
 }
 
 // A prepare on disk counts for the new branch. It commits before admission, as soon as the topology from disk has a majority for it.
