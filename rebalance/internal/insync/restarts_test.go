@@ -121,3 +121,13 @@ func TestARefusalShowsBeforeTheNextPoll(t *testing.T) {
 	is = tracker.Safety(time.Unix(2, 0), twoNodes, up)
 	require.Zero(t, is.Dead+is.OutOfSync)
 }
+
+// No janitor runs during a rebalance, so only the watch sees that A has got a second active.
+func TestACleanStopIsRecognisedAfterAMove(t *testing.T) {
+	tracker, moved := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}), serving(0, "1")
+	moved.Copies[1] = moved.Copies[0]
+	chains := vbmap.Map{{"A", "B"}, {"A", "B"}}
+	tracker.Watch(Poll{At: time.Unix(2, 0), Map: chains, Answers: answers{"A": moved}}, []string{"A"}, chains, false)
+	moved.Admits, moved.Load = false, "2"
+	require.Equal(t, clean, tracker.restarted("A", moved))
+}

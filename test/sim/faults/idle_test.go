@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -13,8 +12,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/rebalance"
-	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -53,7 +50,7 @@ func tellIdle(t *testing.T, s shape, story string) {
 //	deliver               let replicas get such writes from now on
 //	crash NODE            kill its engine without a last write
 //	halt, boot NODE       stop or start its engine and its agent
-//	half-rebalance NODE   start to empty it, and pause after the first moves
+//	await-poll            wait until the manager has just polled the copies
 //	acknowledge           clear the possible losses
 func (w *world) idleStep(line string) (outcome string) {
 	verb, name, _ := strings.Cut(line, " ")
@@ -85,8 +82,9 @@ func (w *world) idleStep(line string) (outcome string) {
 	case "boot":
 		w.startEngine(m)
 		w.startAgent(m)
-	case "half-rebalance":
-		w.pauseAfterFirstMove(name)
+	case "await-poll":
+		const interval = 2 * time.Second
+		elapse(time.Until(time.Now().Truncate(interval).Add(interval + 100*time.Millisecond)))
 	case "acknowledge":
 		for _, b := range w.status().Buckets {
 			_, err := w.manager.AcknowledgeLosses(w.t.Context(), b.Name)
@@ -120,33 +118,17 @@ func (w *world) withhold(on bool) {
 	}
 }
 
-func (w *world) pauseAfterFirstMove(leaving string) {
-	began := make(chan struct{})
-	once := sync.OnceFunc(func() { close(began) })
-	defer w.manager.Events().Hear(func(e rebalance.Event) {
-		if _, ok := e.(cluster.MoveStepped); ok {
-			once()
-		}
-	})()
-	w.launch("rebalance", []string{leaving}, false)
-	select {
-	case <-began:
-	case <-time.After(time.Minute):
-		require.Fail(w.t, "no move begins")
-	}
-	require.NoError(w.t, w.manager.CurrentRun().Pause(w.t.Context()))
-	elapse(500 * time.Millisecond)
-}
-
 const allWell = ": all reads, all durable writes"
 
 func threeNodes(bucket string) shape {
 	return shape{nodes: 3, replicas: 1, agents: true, declared: []string{bucket}}
 }
 
+// One move hangs, so that the rebalance is still running when the others have given n1 new replicas.
 func TestAnEphemeralActiveCrashesDuringARebalanceWithAWriteOnItsWay(t *testing.T) {
 	tellIdle(t, threeNodes("orders:ephemeral"), `
-		write, idle 6s, half-rebalance n2, withhold n0, crash n0, deliver, start n0, idle 15s, buckets -> `+allWell)
+		write, idle 6s, drop n1 n2, await-poll, start-rebalance n2, idle 1s
+		withhold n1, crash n1, deliver, mend-network, start n1, idle 25s, buckets -> `+allWell)
 }
 
 func TestAnEngineRestartsOnAFullDisk(t *testing.T) {
@@ -190,7 +172,6 @@ func TestCleanStopsRaiseNoAlarm(t *testing.T) {
 		"with a new manager in between":       reboot + halt + "boot n0, boot n1, start-manager, idle 12s, stop-manager\n" + boot,
 		"twice before the peer is back":       reboot + halt + "boot n0, start-manager, idle 12s\n" + reboot,
 		"after a crash":                       "crash n0, start n0, idle 15s\n" + reboot,
-		"during a rebalance":                  "half-rebalance n2, idle 3s\n" + reboot,
 		"after a promotion inside a snapshot": `kill-agent n1, kill-agent n2, write, withhold n0, start-agent n1, start-agent n2, idle 12s
 			crash n0, deliver, idle 8s, shearpin failover n0 --allow-unsafe -> ok
 			idle 12s, acknowledge
