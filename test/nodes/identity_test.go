@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/support/clustertest"
@@ -69,14 +70,18 @@ func TestAnEngineOfAnotherClusterIsRefusedWithThatClustersName(t *testing.T) {
 
 // A store of a manager that knew no identities may have one engine under two names. The janitor would make each vbucket active and replica in turn.
 func TestAnEngineWithTwoNamesIsLeftAloneUntilOneIsRemoved(t *testing.T) {
-	one, other := clustertest.StartEngine(t), clustertest.StartEngine(t)
+	one := clustertest.StartEngine(t)
+	other, err := kvnode.Start(kvnode.Options{Name: "other"})
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, other.Close()) })
 	kept := store.NewMemory()
 	t.Cleanup(func() { assert.NoError(t, kept.Close()) })
-	before, err := rebalance.Open(t.Context(), rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), other("n2")}})
+	before, err := rebalance.Open(t.Context(), rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), {Name: "n2", Addr: other.Addr()}}})
 	require.NoError(t, err)
 	bucket := rebalance.BucketConfig{Name: "orders", VBuckets: 8, Replicas: 1}
 	require.NoError(t, before.CreateBucket(t.Context(), bucket))
 	require.NoError(t, before.Close(t.Context()))
+	other.Kill() // or Open would refuse its new address
 
 	// n2 is where n1 is from now on, as if it had been added so.
 	cluster := clustertest.Open(t, rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), viaLocalhost(one("n2"))}})
