@@ -273,7 +273,8 @@ func TestClusterConfig(t *testing.T) {
 	c.ok(clusterConfig(testBucket, 1, 4, `{"rev":4}`))
 	assert.JSONEq(t, `{"rev":4}`, string(c.ok(get).Value()), "a lower revision replaces a higher one")
 
-	assert.Equal(t, mcbp.StatusKeyNotFound, c.do(clusterConfig("none", 1, 1, `{}`)).Status())
+	c.ok(clusterConfig("none", 1, 1, `{}`))
+	assert.NotContains(t, n.Buckets(), "none", "it is config-only")
 
 	known := func(epoch, revision uint64) *mcbp.Packet {
 		return &mcbp.Packet{Opcode: mcbp.OpGetClusterConfig, Extras: clusterConfig("", epoch, revision, "").Extras}

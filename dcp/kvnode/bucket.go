@@ -477,6 +477,9 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 	for name := range n.buckets {
 		all[name] = bucketDetails{Name: name, State: "ready", Type: "Couchbase"}
 	}
+	for name := range n.configOnly {
+		all[name] = bucketDetails{Name: name, State: "ready", Type: "ClusterConfigOnly"}
+	}
 	for c := range n.conns {
 		if b := c.bucket.Load(); b != nil && n.buckets[b.name] == b {
 			details := all[b.name]

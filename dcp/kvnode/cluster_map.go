@@ -31,20 +31,16 @@ func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	if config.revision < 1 {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
-	at, b := &c.node.config, (*bucket)(nil)
-	if f.KeyLen() > 0 {
-		if b = c.node.bucket(string(f.Key())); b == nil {
-			return c.answer(f, mcbp.StatusKeyNotFound)
-		}
+	if b := c.node.bucket(string(f.Key())); b != nil {
 		if status := b.published(); status != mcbp.StatusSuccess {
 			return c.answer(f, status)
 		}
-		at = &b.config
 	}
-	if old := at.Swap(config); old == nil || !old.equal(config) {
+	b, old, status := c.node.storeConfig(string(f.Key()), config)
+	if status == mcbp.StatusSuccess && (old == nil || !old.equal(config)) {
 		c.node.announce(b)
 	}
-	return c.answer(f, mcbp.StatusSuccess)
+	return c.answer(f, status)
 }
 
 // configIn returns the configuration in a request, or just its version if the client names the one that it has.

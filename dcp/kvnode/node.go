@@ -1,6 +1,7 @@
 package kvnode
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -52,6 +53,8 @@ type Node struct {
 	upSince time.Time
 	buckets map[string]*bucket
 	conns   map[*conn]struct{}
+	// configOnly are the buckets of which the node only has the map.
+	configOnly map[string]*bucket
 	// unreadable are the bucket files that cannot be opened, with the reasons.
 	unreadable map[string]error
 	// managed are the names of buckets being created or deleted.
@@ -84,6 +87,7 @@ func Start(opts Options) (node *Node, err error) {
 		conns:   map[*conn]struct{}{},
 		managed: map[string]bool{},
 
+		configOnly: map[string]*bucket{},
 		handedOver: map[string]bool{},
 	}
 	if err := n.start(); err != nil {
@@ -220,6 +224,7 @@ func (n *Node) addBucket(b *bucket) (mcbp.Status, error) {
 	down := n.down
 	if !down {
 		n.buckets[b.name] = b
+		n.promoteConfigOnly(b)
 		if found != nil {
 			n.wg.Go(b.warmUp)
 		}
@@ -258,7 +263,7 @@ func (n *Node) Buckets() []string {
 func (n *Node) selectBucket(c *conn, name string) bool {
 	n.mu.Lock() // so that deleteBucket sees who has selected it
 	defer n.mu.Unlock()
-	b := n.buckets[name]
+	b := cmp.Or(n.buckets[name], n.configOnly[name])
 	if b != nil {
 		c.bucket.Store(b)
 	}
@@ -275,7 +280,8 @@ func (n *Node) deleteBucket(name string, asking *conn) mcbp.Status {
 	n.admin.Lock()
 	defer n.admin.Unlock()
 	n.mu.Lock()
-	b := n.buckets[name]
+	b := cmp.Or(n.buckets[name], n.configOnly[name])
+	delete(n.configOnly, name)
 	delete(n.buckets, name)
 	var selected []*conn
 	for c := range n.conns {
@@ -492,6 +498,7 @@ func (n *Node) takeDown(flush bool) error {
 	}
 	n.mu.Lock()
 	n.buckets, n.conns = map[string]*bucket{}, map[*conn]struct{}{}
+	clear(n.configOnly)
 	n.mu.Unlock()
 	n.config.Store(nil)
 	n.log.Info("node_stopped", "flushed", flush)

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -168,7 +169,8 @@ func (c *conn) version(f mcbp.Frame) *mcbp.Packet {
 }
 
 func (c *conn) listBuckets(f mcbp.Frame) *mcbp.Packet {
-	names := slices.DeleteFunc(c.node.Buckets(), func(name string) bool { return !c.maySelect(name) })
+	names := slices.Sorted(maps.Keys(c.node.describeBuckets()))
+	names = slices.DeleteFunc(names, func(name string) bool { return !c.maySelect(name) })
 	return success(f, []byte(strings.Join(names, " ")))
 }
 
@@ -292,6 +294,9 @@ func (c *conn) examine(f mcbp.Frame) (status mcbp.Status) {
 	op := f.Opcode()
 	if !c.authenticated && !commands[op].early {
 		return mcbp.StatusNoAccess
+	}
+	if status := c.checkConfigOnly(op); status != mcbp.StatusSuccess {
+		return status
 	}
 	if l := commands[op].layout; l != nil && !l.allows(f) || f.Datatype()&^c.features.datatypes() != 0 || isStreamCommand(op) {
 		return mcbp.StatusInvalid

@@ -128,10 +128,34 @@ func TestAPausedBucketCannotBeSelected(t *testing.T) {
 	assert.NoError(t, admin.SelectBucket(t.Context(), b.name))
 }
 
+// So a client that may select a config-only bucket can use the documents as soon as they are loaded.
+func TestAConfigOnlyBucketKeepsItsMapAndConnectionsWhenItIsCreated(t *testing.T) {
+	on, name := theNode(t), newName()
+	admin := connect(t, on.endpoint, "")
+	defer func() { _ = admin.Close() }()
+	require.NoError(t, admin.SetClusterConfig(t.Context(), name, 3, 7, []byte(`{"rev":7,"revEpoch":3}`)))
+	defer removeBucket(t, on, name)
+	names, err := admin.Buckets(t.Context())
+	require.NoError(t, err)
+	assert.Contains(t, names, name)
+	details, err := admin.BucketDetails(t.Context(), name)
+	require.NoError(t, err)
+	assert.Equal(t, "ClusterConfigOnly", details.Type)
+	reader := connect(t, on.endpoint, name)
+	defer func() { _ = reader.Close() }()
+	require.ErrorIs(t, reader.Stats(t.Context(), "", func(string, string) {}), mcbp.StatusConfigOnly)
+
+	require.NoError(t, admin.CreateBucket(t.Context(), name, bucketConfig(name, 16, "ephemeral")))
+	require.NoError(t, reader.Stats(t.Context(), "", func(string, string) {}))
+	config, err := reader.ClusterConfig(t.Context())
+	require.NoError(t, err)
+	assert.JSONEq(t, `{"rev":7,"revEpoch":3}`, string(config))
+}
+
 // A map for a bucket that the node does not have creates an empty entry. Until it is deleted it uses one of the node's
 // slots for buckets, about a hundred; creating the bucket takes over the slot.
 func TestABucketOfWhichTheNodeHasOnlyTheMap(t *testing.T) {
-	on := realEngine(t, "buckets without data")
+	on := realEngine(t, "limit on the number of buckets")
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()
 	var names []string

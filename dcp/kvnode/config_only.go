@@ -1,0 +1,64 @@
+package kvnode
+
+import (
+	"cmp"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// From 7.6 on, a map for a bucket that the node doesn't have creates a config-only bucket. Clients
+// can select it and get the map, and nothing else. CREATE_BUCKET turns it into a real bucket, which
+// keeps the map and the connections.
+
+// isConfigOnly reports whether b only has a map. b may be nil.
+func (b *bucket) isConfigOnly() bool { return b != nil && len(b.vbs) == 0 }
+
+// storeConfig sets a bucket's map, and returns the bucket and its previous map. An empty name
+// stands for the configuration of connections without a bucket.
+func (n *Node) storeConfig(name string, config *clusterConfig) (b *bucket, old *clusterConfig, status mcbp.Status) {
+	if name == "" {
+		return nil, n.config.Swap(config), mcbp.StatusSuccess
+	}
+	n.mu.Lock() // so that the bucket isn't promoted in between
+	defer n.mu.Unlock()
+	switch b = cmp.Or(n.buckets[name], n.configOnly[name]); {
+	case b != nil:
+	case n.opts.Version == Version72:
+		return nil, nil, mcbp.StatusKeyNotFound
+	case len(n.configOnly) >= maxConfigOnly:
+		return nil, nil, mcbp.StatusTooBig
+	default:
+		b = &bucket{node: n, name: name}
+		n.configOnly[name] = b
+	}
+	return b, b.config.Swap(config), mcbp.StatusSuccess
+}
+
+// maxConfigOnly is about the number of buckets that an engine has room for.
+const maxConfigOnly = 100
+
+// promoteConfigOnly gives b the map and the connections of its config-only predecessor, if it has
+// one. The caller holds mu.
+func (n *Node) promoteConfigOnly(b *bucket) {
+	old := n.configOnly[b.name]
+	if old == nil {
+		return
+	}
+	delete(n.configOnly, b.name)
+	b.config.Store(old.config.Load())
+	for c := range n.conns {
+		c.bucket.CompareAndSwap(old, b)
+	}
+}
+
+// checkConfigOnly refuses the commands that a config-only bucket doesn't have.
+func (c *conn) checkConfigOnly(op mcbp.Opcode) mcbp.Status {
+	switch {
+	case !c.bucket.Load().isConfigOnly(),
+		op == mcbp.OpHello, op == mcbp.OpGetErrorMap, op == mcbp.OpGetClusterConfig, op == mcbp.OpSelectBucket:
+		return mcbp.StatusSuccess
+	case c.features.has(mcbp.FeatureXerror):
+		return mcbp.StatusConfigOnly
+	}
+	return mcbp.StatusNotSupported
+}
