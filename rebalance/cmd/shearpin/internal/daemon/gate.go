@@ -137,7 +137,8 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 // noBucket deselects the bucket, whose deletion would close the connection.
 const noBucket = "@no bucket@"
 
-// admitted reports whether a bucket admits clients. So does a config-only bucket, which has no documents and only serves the map.
+// admitted reports whether a bucket admits clients. A config-only bucket doesn't: the engine may load
+// outdated copies into it at any time, and its connections stay open.
 func (k *Keeper) admitted(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {
@@ -146,7 +147,6 @@ func (k *Keeper) admitted(ctx context.Context, bucket string) (admits bool, err 
 	}
 	switch {
 	case errors.Is(err, mcbp.StatusConfigOnly):
-		admits = true
 	case errors.Is(err, mcbp.StatusKeyNotFound), errors.Is(err, mcbp.StatusTemporaryFailure): // it is being loaded or deleted
 	case err != nil:
 		return false, err

@@ -199,3 +199,15 @@ func TestAnAdmissionBeforeARestartOpensNoBucketAfterIt(t *testing.T) {
 	g.admit("orders")
 	assert.Equal(t, []string{"orders", "stock"}, g.readGate().Closed)
 }
+
+// A node that is added back gets the map first. The rebalance then loads its outdated actives.
+func TestAConfigOnlyBucketStaysClosed(t *testing.T) {
+	g := startGated(t)
+	g.restartEngine()
+	require.NoError(t, g.manager("").SetClusterConfig(t.Context(), "orders", 1, 1, []byte("{}")))
+	g.check()
+	g.load("orders")
+	assert.Empty(t, g.selectable("shop"))
+	g.admit("orders")
+	assert.Equal(t, []string{"orders"}, g.selectable("shop"))
+}
