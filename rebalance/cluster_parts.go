@@ -179,6 +179,7 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Router: c.router, Leadership: c.leadership,
 		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget, ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
 		BeforeClients: c.users.BeforeClients,
+		NodeList:      func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
 		Refused:       func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)

@@ -762,8 +762,13 @@ func uuidOf(c fakeCopy) uint64 {
 	return c.log[0].UUID
 }
 
-// Stats knows the digests only.
+// Stats knows only the digests, and whether clients are admitted.
 func (k *fakeKV) Stats(ctx context.Context, group string, each func(key, value string)) error {
+	if group == "" {
+		admits, err := k.Admits(ctx)
+		each("ep_degraded_mode", fmt.Sprint(!admits))
+		return err
+	}
 	var vb uint16
 	if _, err := fmt.Sscanf(group, "vbucket-digest %d", &vb); err != nil {
 		return mcbp.StatusKeyNotFound

@@ -144,7 +144,7 @@ func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 		"another publisher": {func(fc *fakeCluster) {
 			fc.cluster.system.Whereis("publisher").Kill()
 			synctest.Wait()
-		}, map[string]int{"configuration": 3, "node list": 3}},
+		}, map[string]int{"configuration": 3, "node list": 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
@@ -158,6 +158,7 @@ func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 				ops := fc.journal()
 				fc.world.mu.Lock()
 				fc.world.nodes["n1"].revision = late // the one that arrives late
+				fc.world.nodes["n1"].list = "{}"     // a list is read first, and only sent again if it differs
 				fc.world.mu.Unlock()
 				require.NoError(t, after(t.Context(), publish.AttemptLimit+publish.RetryPause))
 				assert.Equal(t, late+1, fc.revisions()["n1"])
@@ -235,8 +236,8 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 		before := parsed(fc.listed()["n0"])
 		assert.Equal(t, addrs("n0", "n1", "n2"), before.addrs())
 		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"])
-		assert.Empty(t, fc.listed()["n3"])
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
+		assert.Equal(t, before.addrs(), parsed(fc.listed()["n3"]).addrs(), "clients may ask a member without buckets")
 
 		ops := fc.journal()
 		fc.touch()
@@ -246,6 +247,8 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 		fc.world.mu.Lock()
 		fc.world.nodes["n3"].exists = true
 		fc.world.mu.Unlock()
+		fc.cluster.publisher.SetAdmission(t.Context(), "orders", "n3", true)
+		synctest.Wait()
 		ops = fc.journal()
 		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n3", "n0", "n1", "n2"}))
 		fc.cluster.buckets.Changed("orders")
@@ -277,9 +280,11 @@ func TestPublishedAlsoWaitsForTheListOfNodes(t *testing.T) {
 		fc.world.mu.Lock()
 		fc.world.nodes["n3"].exists = true
 		fc.world.mu.Unlock()
+		fc.cluster.publisher.SetAdmission(t.Context(), "orders", "n3", true)
+		synctest.Wait()
 		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2", "n3"}))
 		err := fc.published()
-		assert.NotEmpty(t, fc.listed()["n3"])
+		assert.NotEqual(t, fc.listed()["n2"], fc.listed()["n3"], "only n2 still has the old list")
 		var failed *NodesError
 		require.ErrorAs(t, err, &failed)
 		require.Len(t, failed.Failed, 1)

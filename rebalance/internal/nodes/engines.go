@@ -49,6 +49,7 @@ type Engines struct {
 	store     store.Store
 	name      string
 	listLocks *enginecmd.KeyedLock
+	nodeList  func(context.Context) ([]byte, error)
 	hangUp    func(node string)
 	send      enginecmd.Send
 	log       *slog.Logger
@@ -66,7 +67,7 @@ type Engines struct {
 type SeenEngine struct {
 	addr, Engine string
 	Taken        *cluster.NodeTakenError
-	// Listed means that the engine has been given a list of nodes, and not just an identity: it has been used as a member.
+	// Listed means that the engine has been used as a member, and not just been given an identity.
 	Listed bool
 	// standalone lists the buckets that the engine has served without a manager since it started.
 	standalone []string
@@ -122,13 +123,13 @@ func (g *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, 
 // identify is Identify, but with claim it also takes over an engine from another cluster.
 func (g *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
 	err = g.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
-		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: len(list.NodesExt) > 0, standalone: list.Standalone}
+		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: list.IsPublished(), standalone: list.Standalone}
 		if !claim { // a claimed engine keeps its engine ID
 			seen.Taken = g.foreign(node.Name, list.Identity)
 		}
 		if seen.Taken == nil && !list.Refused {
 			mine := g.Identity.Load()
-			isNew, err := list.Introduce(ctx, publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()})
+			isNew, err := list.Introduce(ctx, publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}, g.nodeList)
 			if err != nil {
 				return err
 			}

@@ -56,6 +56,8 @@ type Options struct {
 	// Emptied and Losing are as in [erase.Options].
 	Emptied func(ctx context.Context, doc store.BucketDoc, node string) error
 	Losing  func(ctx context.Context, doc store.BucketDoc, loss cluster.PossibleLoss) error
+	// NodeList returns the current list of nodes for clients.
+	NodeList func(context.Context) ([]byte, error)
 	// ListLocks has the locks for changing an engine's list of nodes.
 	ListLocks *enginecmd.KeyedLock
 	Limits    *cluster.Limits
@@ -93,7 +95,7 @@ func New(o Options, send enginecmd.Send) *Nodes {
 
 	n.Engines = &Engines{
 		members: o.Members, store: o.Store, name: o.Name, listLocks: o.ListLocks, hangUp: o.HangUp, send: send, log: o.Log,
-		seen: map[string]SeenEngine{}, leaving: map[string]string{},
+		nodeList: o.NodeList, seen: map[string]SeenEngine{}, leaving: map[string]string{},
 	}
 	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{

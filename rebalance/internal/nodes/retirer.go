@@ -201,7 +201,7 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.limits.Query)
 	defer cancel()
 	list, err := publish.ReadList(ctx, r.send, trial)
-	if err != nil || list.Engine == "" || len(list.NodesExt) == 0 || r.engines.foreign(node, list.Identity) != nil {
+	if err != nil || list.Engine == "" || !list.IsPublished() || r.engines.foreign(node, list.Identity) != nil {
 		return err
 	}
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed

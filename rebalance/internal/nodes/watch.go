@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -80,6 +81,8 @@ type nodeWatch struct {
 	cancel context.CancelFunc
 	// admitted means that the janitor has let clients in while the node was being queried.
 	admitted atomic.Bool
+	// admission signals that the janitor has let clients in.
+	admission chan struct{}
 	// quota signals that the bucket's quota must be set on the node.
 	quota chan struct{}
 }
@@ -105,22 +108,28 @@ func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 			watch.cancel()
 			delete(w.watches, bucketOn(m))
 			w.durable.forget(bucketOn(m))
+			w.publisher.ForgetAdmission(m.bucket, m.node)
 		}
 	case clientsLetIn:
 		if watch := w.watches[bucketOn(m)]; watch != nil {
 			watch.admitted.Store(true)
+			notify(watch.admission)
 		}
 	case quotaMissing:
 		if watch := w.watches[bucketOn(m)]; watch != nil {
-			select {
-			case watch.quota <- struct{}{}:
-			default: // already signalled
-			}
+			notify(watch.quota)
 		}
 	default:
 		return w.Base.HandleCast(c, msg)
 	}
 	return nil
+}
+
+func notify(signal chan<- struct{}) {
+	select {
+	case signal <- struct{}{}:
+	default: // already signalled
+	}
 }
 
 // HandleInfo handles the end of a watch.
@@ -138,7 +147,9 @@ func (w *watcher) HandleInfo(c *actors.Context, msg any) error {
 func (w *watcher) begin(c *actors.Context, at bucketOn) {
 	ctx, cancel := context.WithCancel(c.Ctx())
 	log := w.log.With("part", "watcher", "bucket", at.bucket, "node", at.node)
-	watch := &nodeWatch{watcher: w, bucketOn: at, log: log, cancel: cancel, quota: make(chan struct{}, 1)}
+	watch := &nodeWatch{
+		watcher: w, bucketOn: at, log: log, cancel: cancel, admission: make(chan struct{}, 1), quota: make(chan struct{}, 1),
+	}
 	w.watches[at] = watch
 	c.Go(func(context.Context) any {
 		defer cancel()
@@ -168,6 +179,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		if err == nil {
 			is, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
 		}
+		w.publisher.SetAdmission(ctx, w.bucket, w.node, err == nil && is.Admits)
 		if engineconn.WithoutBucket(err) || err == nil && !is.Admits {
 			w.refused(w.bucket, w.node, asked)
 		}
@@ -200,10 +212,39 @@ func (w *nodeWatch) run(ctx context.Context) {
 			w.returned.Publish(NodeReturned{w.node, restarted})
 			away, lostBucket = false, false
 		}
+		var polling sync.WaitGroup
+		connected, cancel := context.WithCancel(ctx)
+		if !is.Admits {
+			polling.Go(func() { w.awaitAdmission(connected) })
+		}
 		w.whileConnected(ctx, lost)
+		cancel()
+		w.publisher.SetAdmission(ctx, w.bucket, w.node, false) // at once, because the engine refuses clients as soon as it is back
+		polling.Wait()
 		w.reported.forget(w.bucketOn)
 		if ctx.Err() == nil {
 			w.age.disconnected(w.bucketOn)
+		}
+	}
+}
+
+// admissionInterval is the time between two checks whether a node admits clients. The janitor reports
+// its admissions at once, but an answer may get lost, and flushes and failovers admit clients too.
+const admissionInterval = 2 * time.Second
+
+// awaitAdmission tells the publisher when the node admits clients.
+func (w *nodeWatch) awaitAdmission(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.admission:
+		case <-time.After(admissionInterval):
+		}
+		stats, err := StatsOn(ctx, w.send, w.limits.Query, w.node, w.bucket, "")
+		if degraded := stats["ep_degraded_mode"]; err == nil && (degraded == "false" || degraded == "0") {
+			w.publisher.SetAdmission(ctx, w.bucket, w.node, true)
+			return
 		}
 	}
 }

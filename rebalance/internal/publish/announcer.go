@@ -35,6 +35,8 @@ type (
 		waited time.Duration
 	}
 	announceRefused announceSoon
+	// listChanged means that members without a bucket need the new list of nodes.
+	listChanged struct{}
 )
 
 // refusedInterval is the time between two attempts to check a bucket whose node has returned. If all its engines have restarted, the bucket is
@@ -52,6 +54,11 @@ func (a *announcer) HandleInfo(c *actors.Context, msg any) error {
 		c.Go(func(ctx context.Context) any {
 			a.publisher.announceAll(ctx)
 			return announceEnded{due: true}
+		})
+	case listChanged:
+		c.Go(func(ctx context.Context) any {
+			a.publisher.sendToOtherMembers(ctx, NodeList)
+			return announceEnded{}
 		})
 	case returned:
 		return a.HandleInfo(c, announceSoon{bucket: m.bucket})
@@ -79,11 +86,15 @@ func (p *Publisher) announceAll(ctx context.Context) {
 	if err != nil {
 		p.log(announcerName).Warn("buckets_not_read", "err", err)
 	}
+	isConfirmed := false // an outdated store may list the wrong nodes
 	for _, doc := range docs {
-		p.announceOne(ctx, doc.Name)
+		isConfirmed = p.announceOne(ctx, doc.Name) || isConfirmed
 		p.sendToOtherMembers(ctx, doc.Name)
 	}
-	p.sendToOtherMembers(ctx, NodeList)
+	if isConfirmed {
+		p.Changed(NodeList)
+		p.sendToOtherMembers(ctx, NodeList)
+	}
 }
 
 // announceOne returns false if the guard refuses the bucket.
@@ -143,6 +154,7 @@ func (p *Publisher) Clients(ctx context.Context, bucket string, earlier, servers
 
 // sendToOtherMembers sends the map of a bucket, or the list of nodes, to active members that do not serve it, because clients may connect to any
 // node first. Very old engines refuse it. An outdated map does no harm on such a node, because the nodes with the data have the newer one.
+// An outdated list may name a node that refuses clients, so failed-over members get the list too.
 func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	ready, err := p.read(ctx, bucket)
 	if err != nil || ready.revision == 0 {
@@ -150,7 +162,11 @@ func (p *Publisher) sendToOtherMembers(ctx context.Context, bucket string) {
 	}
 	var guests []string
 	for _, node := range p.Nodes() {
-		if node.Active && !slices.Contains(ready.servers, node.Name) {
+		isGuest := node.Active
+		if bucket == NodeList {
+			isGuest = !p.Gone(node.Name)
+		}
+		if isGuest && !slices.Contains(ready.servers, node.Name) {
 			guests = append(guests, node.Name)
 		}
 	}
@@ -175,6 +191,9 @@ func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	ready, err := p.read(ctx, at.bucket)
 	if err != nil || slices.Contains(ready.servers, at.node) {
 		return err
+	}
+	if at.bucket == NodeList {
+		return p.deliver(ctx, at, true, ready)
 	}
 	is, err := enginecmd.Ask(ctx, p.Send, 0, at.node, at.bucket, enginecmd.ReadGuest{Bucket: at.bucket})
 	switch {

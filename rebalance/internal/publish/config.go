@@ -83,6 +83,10 @@ type nodeListJSON struct {
 	Revision int64           `json:"rev"`
 	Epoch    int64           `json:"revEpoch"`
 	NodesExt []configNodeExt `json:"nodesExt"`
+	// Stored is the newest revision among the buckets' documents. Revision may be ahead of it.
+	Stored int64 `json:"storeRev,omitempty"`
+	// Partial means that the listed nodes may refuse some buckets for now, whatever a user's roles are.
+	Partial bool `json:"partial,omitempty"`
 	// Standalone lists the buckets that the node served standalone when it started.
 	Standalone []string `json:"alone,omitempty"`
 }
@@ -318,10 +322,16 @@ type config struct {
 	revision int64
 	config   []byte
 	servers  []string
-	// addresses are the servers' addresses. They are only set for the list of nodes.
-	addresses []string
 	// management is the manager's address for clients.
 	management manager
-	// byBucket has the servers of each bucket. It is only set for the list of nodes.
+
+	// The other fields are only set for the list of nodes.
+
+	// byBucket has the servers of each bucket.
 	byBucket map[string][]string
+	// unlisted are the servers that the list leaves out. They are sent the list, but may be down.
+	unlisted []string
+	// stored and partial are as in [nodeListJSON].
+	stored  int64
+	partial bool
 }

@@ -1,9 +1,11 @@
 package publish
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
+	"reflect"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
@@ -45,14 +47,35 @@ func ReadList(ctx context.Context, send enginecmd.Send, node string) (list List,
 	return list, nil
 }
 
-// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets the given one if it has none. If it has no list yet,
-// it gets an empty one, which clients ignore until the publisher sends the real one.
-func (l *List) Introduce(ctx context.Context, as Identity) (given bool, err error) {
-	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName {
+// provisionalRevision marks a list that only came with an identity. Engines accept no lower
+// revision, and the publisher's lists have higher ones.
+const provisionalRevision = 1
+
+// IsPublished reports whether the engine has been sent more than an identity: it has been in use.
+func (l *List) IsPublished() bool {
+	return len(l.NodesExt) > 0 && (l.Epoch != firstGeneration || l.Revision != provisionalRevision)
+}
+
+// Introduce makes the engine part of a cluster. The engine keeps its own UUID, or gets the given one
+// if it has none. An identity needs a list, and an empty list crashes some SDKs, so an engine without
+// one gets the result of current.
+func (l *List) Introduce(ctx context.Context, as Identity, current func(context.Context) ([]byte, error)) (given bool, err error) {
+	if l.Engine != "" && l.ClusterUUID == as.ClusterUUID && l.ClusterName == as.ClusterName && len(l.NodesExt) > 0 {
 		return false, nil
 	}
-	if l.Revision == 0 { // engines accept no revision below 1, and the real list will be newer
-		l.nodeListJSON = nodeListJSON{Epoch: firstGeneration, Revision: 1, NodesExt: []configNodeExt{}}
+	if !l.IsPublished() {
+		text, err := current(ctx)
+		if err != nil {
+			return false, err
+		}
+		var list nodeListJSON
+		if err := json.Unmarshal(text, &list); err != nil {
+			return false, err
+		}
+		l.NodesExt, l.Partial = list.NodesExt, true
+		if l.Revision == 0 {
+			l.Epoch, l.Revision = firstGeneration, provisionalRevision
+		}
 	}
 	if l.Engine != "" {
 		as.Engine = l.Engine
@@ -74,15 +97,24 @@ func (l *List) set(ctx context.Context, content any) error {
 	return enginecmd.Exec(ctx, l.send, 0, l.node, NodeList, enginecmd.Publish{Epoch: l.Epoch, Revision: l.Revision, Config: config})
 }
 
-// replace sends a newer list and keeps the identity.
+// replace sends a list and keeps the identity, unless the engine has a list from a newer store.
 func (l *List) replace(ctx context.Context, generation int64, ready config) error {
 	list := List{Identity: l.Identity, node: l.node, send: l.send}
 	if err := json.Unmarshal(ready.config, &list.nodeListJSON); err != nil {
 		return err
 	}
-	list.Epoch, list.Standalone = generation, l.Standalone
-	if l.Epoch > list.Epoch || l.Epoch == list.Epoch && l.Revision > list.Revision {
+	list.Epoch, list.Standalone, list.Stored, list.Partial = generation, l.Standalone, ready.stored, ready.partial
+	if l.Epoch > list.Epoch || l.Epoch == list.Epoch && cmp.Or(l.Stored, l.Revision) > list.Stored {
 		return nil
+	}
+	if l.Epoch == list.Epoch && l.Revision >= list.Revision { // an earlier manager may have counted further
+		list.Revision = l.Revision
+		switch {
+		case !reflect.DeepEqual(l.NodesExt, list.NodesExt) || l.Partial != list.Partial:
+			list.Revision++
+		case l.Engine != "": // otherwise the caller may be removing the identity
+			return nil
+		}
 	}
 	return list.set(ctx, list)
 }

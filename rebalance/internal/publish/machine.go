@@ -142,6 +142,15 @@ func (m *machine) changed(bucket string) []effect {
 	return m.take()
 }
 
+// admissionChanged updates the list of nodes, but never publishes the first one: until somebody asks
+// for that, the store may be an outdated copy.
+func (m *machine) admissionChanged() []effect {
+	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
+		m.read(NodeList)
+	}
+	return m.take()
+}
+
 // replicaDelay is how long a new replica may stay unknown to clients.
 const replicaDelay = 500 * time.Millisecond
 
@@ -285,17 +294,12 @@ func (m *machine) gone(bucket string, pub *publication) {
 	m.read(NodeList)
 }
 
-// distribute sends a newly read configuration to all servers. The list of nodes keeps its revision unless its content changes. Otherwise it would be
-// sent again for every move of a vbucket, since its revision is that of the newest bucket.
+// distribute sends a newly read configuration to all servers.
 //
 // A former server keeps the last map that lists it, which also shows where the vbuckets are. If gocbcore got a map without the node itself
 // in a NOT_MY_VBUCKET answer, it would close that connection and never recover. The list of nodes is not sent in such answers, so a former
 // server still gets it one more time.
 func (m *machine) distribute(bucket string, pub *publication, ready config) {
-	if bucket == NodeList && slices.Equal(ready.servers, pub.newest.servers) && slices.Equal(ready.addresses, pub.newest.addresses) &&
-		ready.management == pub.newest.management {
-		ready.revision, ready.config = pub.newest.revision, pub.newest.config
-	}
 	pub.newest = ready
 	for _, node := range ready.servers {
 		if pub.deliveries[node] == nil {
@@ -313,7 +317,7 @@ func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	for _, answer := range pub.thisRead {
 		w := &waiter{answer: answer, revision: ready.revision}
 		for _, node := range ready.servers {
-			if pub.deliveries[node].sent < ready.revision {
+			if pub.deliveries[node].sent < ready.revision && !slices.Contains(ready.unlisted, node) {
 				w.left = append(w.left, node)
 			}
 		}

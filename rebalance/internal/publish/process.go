@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -35,6 +36,8 @@ type process struct {
 	attempts map[target]context.CancelFunc
 	// dead has the error of each node that was known to be dead when an attempt failed.
 	dead map[string]error
+	// listRevision is the revision of the newest list of nodes.
+	listRevision int64
 }
 
 // The messages of the process.
@@ -75,6 +78,8 @@ func (p *process) HandleCast(c *actors.Context, msg any) error {
 		p.perform(c, p.machine.changed(m.bucket))
 	case replicaAdded:
 		p.perform(c, p.machine.replicaAdded(m.bucket))
+	case admissionChanged:
+		p.perform(c, p.machine.admissionChanged())
 	case returned:
 		delete(p.dead, m.node)
 		p.perform(c, p.machine.configLost(m.bucket, m.node))
@@ -97,6 +102,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		if m.err != nil && !errors.Is(m.err, store.ErrNotFound) {
 			p.log.Warn("map_not_read", "bucket", m.bucket, "err", m.err)
 		}
+		if m.bucket == NodeList && m.err == nil && m.ready.revision > p.listRevision {
+			p.listRevision = m.ready.revision
+			p.publisher.System.Whereis(announcerName).Send(listChanged{})
+		}
 		p.perform(c, p.machine.mapRead(m.bucket, m.ready, m.err))
 	case mapSent:
 		switch {
@@ -107,6 +116,8 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		case p.publisher.Gone(m.to.node): // no warning: the node's death has already been reported
 			p.dead[m.to.node] = m.err
 			p.log.Info("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
+		case m.to.bucket == NodeList && slices.Contains(p.publisher.listing.newest().unlisted, m.to.node):
+			p.log.Debug("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
 		default:
 			p.log.Warn("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
 		}

@@ -52,10 +52,15 @@ type Guard interface {
 }
 
 // Publisher controls the processes that update the nodes. Its methods may be called from any goroutine.
-type Publisher struct{ Options }
+type Publisher struct {
+	Options
+	listing listing
+}
 
 // New returns a publisher. It does nothing until its [Publisher.Children] run.
-func New(o Options) *Publisher { return &Publisher{Options: o} }
+func New(o Options) *Publisher {
+	return &Publisher{Options: o, listing: listing{admits: map[target]bool{}}}
+}
 
 // The names of the processes.
 const (
@@ -70,10 +75,11 @@ func (p *Publisher) log(part string, args ...any) *slog.Logger {
 // Messages from the [Publisher].
 type (
 	// changed is cast to publish a map soon, or called to wait for it.
-	changed      struct{ bucket string }
-	replicaAdded struct{ bucket string }
-	returned     struct{ bucket, node string }
-	moved        struct{ node string }
+	changed          struct{ bucket string }
+	replicaAdded     struct{ bucket string }
+	returned         struct{ bucket, node string }
+	moved            struct{ node string }
+	admissionChanged struct{}
 )
 
 // Changed publishes a bucket's map soon.
@@ -139,7 +145,7 @@ func (p *Publisher) deliver(ctx context.Context, to target, guest bool, ready co
 	if !slices.ContainsFunc(p.Nodes(), func(n Node) bool { return n.Name == to.node }) {
 		has.Identity = Identity{} // the node is being removed
 	}
-	return has.replace(ctx, generation, ready)
+	return has.replace(ctx, generation, p.listing.newest()) // ready may have been overtaken while the node was locked
 }
 
 // read returns the current configuration.
@@ -166,33 +172,4 @@ func (p *Publisher) read(ctx context.Context, bucket string) (config, error) {
 		Servers: servers, Map: doc.Map, Target: doc.Target, TLS: p.TLS, Clients: doc.Clients, Cluster: p.Cluster(),
 	}.encode()
 	return config{revision: int64(doc.Revision), config: text, servers: doc.Servers, management: managerOf(doc.Clients)}, err
-}
-
-// readList returns the list of nodes: the servers of all buckets, with the newest revision among them.
-func (p *Publisher) readList(ctx context.Context) (ready config, err error) {
-	docs, err := p.Buckets.List(ctx)
-	if err != nil {
-		return config{}, err
-	}
-	serving := map[string]bool{}
-	ready.byBucket = map[string][]string{}
-	for _, doc := range docs {
-		if revision := int64(doc.Revision); revision > ready.revision {
-			ready.revision, ready.management = revision, managerOf(doc.Clients)
-		}
-		ready.byBucket[doc.Name] = doc.Servers
-		for _, server := range doc.Servers {
-			serving[server] = true
-		}
-	}
-	var nodes []Node
-	for _, node := range p.Nodes() {
-		if serving[node.Name] {
-			nodes = append(nodes, node)
-			ready.servers = append(ready.servers, node.Name)
-			ready.addresses = append(ready.addresses, node.Addr, node.External)
-		}
-	}
-	ready.config, err = encodeNodeList(ready.revision, nodes, p.TLS, ready.management)
-	return ready, err
 }

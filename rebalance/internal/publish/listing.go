@@ -1,0 +1,137 @@
+package publish
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file decides which nodes are in the list that clients get before they select a bucket.
+//
+// SDKs with the C++ core open a bucket on a random node of that list. They give up if the node
+// refuses the bucket, as a restarted one does until it is admitted. They crash if the node is missing
+// from the bucket's map, or if the list is empty. So the list has the nodes that serve the most
+// buckets, which normally means all buckets. Clients find the other nodes in the buckets' maps.
+
+// listing is the state behind the list. It isn't stored, so the list also changes while the store
+// takes no writes.
+type listing struct {
+	mu sync.Mutex
+	// admits says whether a bucket on a node admits clients. It has no entry if that is unknown.
+	admits map[target]bool
+	// nodes are the nodes in last, the newest list.
+	nodes []Node
+	last  config
+}
+
+// SetAdmission records whether a bucket on a node admits clients. It does nothing if ctx has ended,
+// so a late call can't undo [Publisher.ForgetAdmission].
+func (p *Publisher) SetAdmission(ctx context.Context, bucket, node string, admits bool) {
+	p.listing.mu.Lock()
+	defer p.listing.mu.Unlock()
+	at := target{bucket, node}
+	if before, known := p.listing.admits[at]; ctx.Err() == nil && (!known || before != admits) {
+		p.listing.admits[at] = admits
+		p.System.Whereis(processName).Cast(admissionChanged{})
+	}
+}
+
+// ForgetAdmission records that a bucket on a node is no longer watched.
+func (p *Publisher) ForgetAdmission(bucket, node string) {
+	p.listing.mu.Lock()
+	defer p.listing.mu.Unlock()
+	delete(p.listing.admits, target{bucket, node})
+}
+
+// IsAdmitted reports whether a bucket on a node is known to admit clients.
+func (p *Publisher) IsAdmitted(bucket, node string) bool {
+	p.listing.mu.Lock()
+	defer p.listing.mu.Unlock()
+	return p.listing.admits[target{bucket, node}]
+}
+
+// readList returns the current list of nodes. Its revision is 0 if there are no buckets.
+func (p *Publisher) readList(ctx context.Context) (config, error) {
+	done, err := p.Locks.Take(ctx, NodeList, "") // or an older reading could get a newer revision
+	if err != nil {
+		return config{}, err
+	}
+	defer done()
+	docs, err := p.Buckets.List(ctx)
+	if err != nil {
+		return config{}, err
+	}
+	members := p.Nodes()
+	if len(docs) == 0 {
+		text, err := encodeNodeList(0, members, p.TLS, manager{p.Management, p.External})
+		return config{config: text}, err
+	}
+	return p.listing.update(docs, members, p.TLS)
+}
+
+// update returns the list for these buckets. The revision only grows if the content changes.
+// Otherwise the list would be sent again for every move of a vbucket.
+func (l *listing) update(docs []store.BucketDoc, members []Node, tls bool) (next config, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	next.byBucket = map[string][]string{}
+	served, closed := map[string]int{}, map[string]int{}
+	for _, doc := range docs {
+		if revision := int64(doc.Revision); revision > next.stored {
+			next.stored, next.management = revision, managerOf(doc.Clients)
+		}
+		next.byBucket[doc.Name] = doc.Servers
+		for _, node := range doc.Servers {
+			if l.isOpen(target{doc.Name, node}) {
+				served[node]++
+			} else {
+				closed[node]++
+			}
+		}
+	}
+	most := slices.Max(append(slices.Collect(maps.Values(served)), 0))
+	var nodes []Node
+	for _, node := range members {
+		if served[node.Name]+closed[node.Name] == 0 {
+			continue
+		}
+		next.servers = append(next.servers, node.Name)
+		if served[node.Name] < most {
+			next.unlisted = append(next.unlisted, node.Name)
+			continue
+		}
+		nodes = append(nodes, Node{Name: node.Name, Addr: node.Addr, External: node.External})
+	}
+	if len(nodes) == 0 {
+		nodes = members
+	}
+	next.partial = most < len(docs)
+	next.stored = max(next.stored, l.last.stored) // the newest bucket may have been deleted
+	next.revision = l.last.revision
+	if !slices.Equal(nodes, l.nodes) || next.management != l.last.management || next.partial != l.last.partial {
+		next.revision = max(next.revision+1, next.stored)
+	}
+	if next.config, err = encodeNodeList(next.revision, nodes, tls, next.management); err == nil {
+		l.nodes, l.last = nodes, next
+	}
+	return next, err
+}
+
+// isOpen reports whether clients can select a bucket on one of its servers. While that is unknown,
+// the node stays in or out of the list.
+func (l *listing) isOpen(at target) bool {
+	if admits, known := l.admits[at]; known {
+		return admits
+	}
+	return l.nodes == nil || slices.ContainsFunc(l.nodes, func(n Node) bool { return n.Name == at.node })
+}
+
+// newest returns the list that was read last.
+func (l *listing) newest() config {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.last
+}
