@@ -135,7 +135,7 @@ func (p *clientPort) Login(ctx context.Context, user, password, bucket string) e
 	if !found {
 		bucket = ""
 	}
-	err := p.askUntilDecided(ctx, servers, func(ctx context.Context, node engine.Access) error {
+	err := p.askUntilDecided(ctx, bucket, servers, func(ctx context.Context, node engine.Access) error {
 		return node.Login(ctx, kv.Credentials{User: user, Password: password}, bucket)
 	})
 	if err == nil && !found {
@@ -147,14 +147,20 @@ func (p *clientPort) Login(ctx context.Context, user, password, bucket string) e
 // loginDelay is how long a node may take to check a login before another one is asked too.
 const loginDelay = 250 * time.Millisecond
 
-// askUntilDecided asks one node after another until one accepts or refuses a user.
-func (p *clientPort) askUntilDecided(ctx context.Context, servers []string, ask func(ctx context.Context, node engine.Access) error) error {
+// askUntilDecided asks one node after another until one accepts the user or refuses the password.
+//
+// A restarted node refuses the bucket to all users. So that refusal only counts if the node is
+// admitted, and if no other node accepts the user, since a restart takes a moment to be noticed.
+func (p *clientPort) askUntilDecided(
+	ctx context.Context, bucket string, servers []string, ask func(ctx context.Context, node engine.Access) error,
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	defer cancel()
 	answers := make(chan error, len(servers))
 	err := errors.New("there are no nodes")
+	var refusal error
 	for waiting := 0; len(servers) > 0 || waiting > 0; {
 		var next <-chan time.Time
 		if len(servers) > 0 {
@@ -165,21 +171,34 @@ func (p *clientPort) askUntilDecided(ctx context.Context, servers []string, ask 
 				continue
 			}
 			waiting++
-			asking.Go(func() { answers <- ask(ctx, node) })
-			if len(servers) > 0 {
-				next = time.After(loginDelay)
-			}
+			asking.Go(func() {
+				wasAdmitted := p.publisher.IsAdmitted(bucket, name)
+				err := ask(ctx, node)
+				if !wasAdmitted && errors.Is(err, mgmt.ErrNoAccess) {
+					err = fmt.Errorf("node %s doesn't admit clients to the bucket yet", name)
+				}
+				answers <- err
+			})
+		}
+		if len(servers) > 0 || refusal != nil {
+			next = time.After(loginDelay)
 		}
 		select {
 		case err = <-answers:
 			waiting--
-			if err == nil || errors.Is(err, mgmt.ErrUnknownUser) || errors.Is(err, mgmt.ErrNoAccess) {
+			if err == nil || errors.Is(err, mgmt.ErrUnknownUser) {
 				return err
 			}
+			if errors.Is(err, mgmt.ErrNoAccess) {
+				refusal = err
+			}
 		case <-next:
+			if len(servers) == 0 { // don't wait for a frozen node
+				return refusal
+			}
 		}
 	}
-	return err
+	return cmp.Or(refusal, err)
 }
 
 // The store decides which collections manifest a bucket has, and the nodes get it from there. So two managers never give the same uid to different
@@ -309,7 +328,7 @@ func (p *clientPort) MayChange(ctx context.Context, user, password, bucket strin
 	if err != nil {
 		return err
 	}
-	return p.askUntilDecided(ctx, doc.Servers, func(ctx context.Context, node engine.Access) error {
+	return p.askUntilDecided(ctx, bucket, doc.Servers, func(ctx context.Context, node engine.Access) error {
 		return node.MayChange(ctx, kv.Credentials{User: user, Password: password}, bucket)
 	})
 }

@@ -21,7 +21,8 @@ import (
 // Options say how to reach a bucket.
 type Options struct {
 	Bucket string
-	// Seeds are the host:port addresses of some nodes; at least one must answer. Like the SDKs, the client uses the nodes' external addresses if the
+	// Seeds are the host:port addresses of some nodes; at least one must answer. If they refuse the bucket, as after a restart, the
+	// client asks the nodes that they list. Like the SDKs, the client uses the nodes' external addresses if the
 	// map has any, unless a seed is a node's internal address.
 	//
 	// The client first waits up to 2 s for all seeds, and fails if they have different buckets of that name. From then on it stays with its bucket, even if a

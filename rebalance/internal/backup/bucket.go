@@ -116,7 +116,7 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case errors.As(err, new(permanent)), errors.As(err, new(*kv.FeatureError)), errors.Is(err, mcbp.StatusNoAccess):
+		case errors.As(err, new(permanent)), errors.As(err, new(*kv.FeatureError)), isForbidden(err):
 			return err
 		case left < work && (!late || !errors.Is(err, context.DeadlineExceeded)):
 			deadline, work, last = time.Now().Add(b.timeout), left, err
@@ -125,6 +125,12 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 		}
 		b.routes.Refresh(ctx, m)
 	}
+}
+
+// isForbidden reports whether the user lacks a privilege. A node that refuses the whole bucket, after
+// another has sent its map, is more likely waiting for its admission.
+func isForbidden(err error) bool {
+	return errors.Is(err, mcbp.StatusNoAccess) && !route.IsBucketRefused(err)
 }
 
 // inParallel does a job for each item, and stops at the first error. Each worker calls begin once, to get a job with buffers of its own.

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 
 	"github.com/shearpin/shearpin/dcp/kv"
-	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/mgmt"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
 )
@@ -135,7 +134,7 @@ func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created
 			if refused == nil && !r.policy.DryRun {
 				err = r.setManifest(ctx, m, text)
 			}
-			if errors.Is(err, mcbp.StatusNoAccess) {
+			if isForbidden(err) {
 				refused = fmt.Errorf("this user may not create %s", to.name)
 			} else if err != nil {
 				return len(missing), err

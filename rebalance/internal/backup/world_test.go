@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
 	"github.com/shearpin/shearpin/rebalance/internal/route"
@@ -32,6 +33,7 @@ type world struct {
 	cluster *rebalance.Cluster
 	nodes   map[string]*kvnode.Node
 	clients map[string]*kvclient.Client
+	faults  *fault.Script
 	folder  string
 	dice    *rand.Rand
 	// model has the documents of orders, and "" for the keys that were deleted.
@@ -51,10 +53,11 @@ func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 		w := &world{
 			T: t, network: memnet.New(seeds.First(), time.Millisecond), nodes: map[string]*kvnode.Node{}, clients: map[string]*kvclient.Client{},
 			folder: filepath.Join(t.TempDir(), "backups", "orders"), dice: seeds.Rand(), model: map[string]string{},
+			faults: fault.NewScript(1),
 		}
 		config := rebalance.Config{Dial: w.network.Dialer("manager"), Management: rebalance.Management{Disabled: true}}
 		for _, name := range []string{"n0", "n1", "n2"} {
-			node, err := kvnode.Start(kvnode.Options{Name: name, Version: version, Listener: w.network.Listen(addrOf(name))})
+			node, err := kvnode.Start(kvnode.Options{Name: name, Version: version, Listener: w.network.Listen(addrOf(name)), Faults: w.faults})
 			require.NoError(t, err)
 			t.Cleanup(func() { require.NoError(t, node.Close()) })
 			w.nodes[name], config.Nodes = node, append(config.Nodes, rebalance.Node{Name: name, Addr: addrOf(name)})

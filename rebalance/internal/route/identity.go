@@ -13,16 +13,17 @@ import (
 // seeds have to agree at the start, and from then on the client only takes maps that are [Map.related] to its own. The exception is a cluster that has
 // started over with a new store, and so with a new UUID. Only the nodes of the old map can confirm that.
 
-// bootstrap asks all seeds, and keeps the newest of their maps. failed has the errors of the seeds that have sent none. err means that they disagree.
-func (c *Client) bootstrap(ctx context.Context) (failed []error, err error) {
+// bootstrap asks all seeds, and keeps the newest of their maps. failed has the errors of the seeds
+// that have sent none, and hopeless means that all of them are permanent. err means that they disagree.
+func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, err error) {
 	select {
 	case c.fetching <- struct{}{}:
 		defer func() { <-c.fetching }()
 	case <-ctx.Done():
-		return nil, nil
+		return nil, false, nil
 	}
 	if c.hasNewer(nil) {
-		return nil, nil
+		return nil, false, nil
 	}
 	deadline, _ := ctx.Deadline()
 	timeout := min(fetchLimit, time.Until(deadline)/2).Round(time.Millisecond) // a silent seed must not use up the request's time
@@ -38,12 +39,22 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, err error) {
 		uuids[i], related = a.m.uuid, related && a.m.related(first)
 	}
 	if !related {
-		return nil, fmt.Errorf("the seeds have different buckets named %q: %s; leave out those of the other cluster", c.opts.Bucket, Disagreement(c.opts.Seeds, uuids))
+		return nil, false, fmt.Errorf("the seeds have different buckets named %q: %s; leave out those of the other cluster",
+			c.opts.Bucket, Disagreement(c.opts.Seeds, uuids))
 	}
 	for _, a := range answers {
 		c.adoptAnswer(a)
 	}
-	return failed, nil
+	hopeless = !slices.ContainsFunc(answers, func(a answer) bool { return !isPermanent(a.err) })
+	for _, a := range answers {
+		if IsBucketRefused(a.err) && !c.hasNewer(nil) {
+			if c.askListedNodes(ctx, timeout, a.addr) {
+				break
+			}
+			hopeless = false
+		}
+	}
+	return failed, hopeless, nil
 }
 
 // Disagreement lists the seeds by the UUIDs that they have reported. It returns "" if they agree. Empty UUIDs don't count.

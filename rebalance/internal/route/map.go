@@ -37,6 +37,8 @@ type published struct {
 	RevEpoch int64  `json:"revEpoch"`
 	UUID     string `json:"uuid"`
 	Cluster  string `json:"clusterUUID"`
+	// Partial is set in a list of nodes that may not have admitted all buckets.
+	Partial  bool `json:"partial"`
 	NodesExt []struct {
 		Hostname  string         `json:"hostname"`
 		Services  map[string]int `json:"services"`

@@ -35,16 +35,14 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	var backoff timing.Backoff
 	var last error
 	for ; ctx.Err() == nil; backoff.Wait(ctx) {
-		failed, err := c.bootstrap(ctx)
+		failed, hopeless, err := c.bootstrap(ctx)
 		if err != nil {
 			return nil, err
 		}
 		if m, err := c.latest(); m != nil || err != nil {
 			return m, err
 		}
-		hopeless := len(failed) > 0
 		for _, err := range failed {
-			hopeless = hopeless && errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err)
 			if last == nil || explainsBetter(err, last) {
 				last = err
 			}
