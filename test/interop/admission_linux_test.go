@@ -3,6 +3,7 @@ package interop
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -44,15 +45,7 @@ func TestApplicationsWaitUntilARestartedEngineIsAdmitted(t *testing.T) {
 	h.manager.kill()
 	h.engines[2].kill()
 	h.engines[2].start()
-	h.eventually("the engine has loaded the bucket", func() error {
-		server, err := kv.Connect(t.Context(), h.endpoint(2, h.clusterLogin()), "")
-		if err != nil {
-			return err
-		}
-		defer func() { _ = server.Close() }()
-		return server.CreateBucket(t.Context(), "orders",
-			"max_size=268435456;max_vbuckets=12;data_traffic_enabled=false;couch_bucket=orders;dbname=data/orders;warmup_backfill_task_shard_ratio=1.0")
-	})
+	h.loadOrders(2)
 	require.NoError(t, h.login(h.endpoint(2, h.clusterLogin()), "orders"))
 	for _, login := range logins {
 		require.ErrorIs(t, h.login(h.endpoint(2, login), "orders"), mcbp.StatusNoAccess, login.User)
@@ -75,6 +68,91 @@ func TestApplicationsWaitUntilARestartedEngineIsAdmitted(t *testing.T) {
 		assert.NoError(t, h.login(h.endpoint(2, login), "orders"), "healthy means open to %s", login.User)
 	}
 	requests.Wait()
+}
+
+// loadOrders makes a restarted engine load the bucket, without admitting it.
+func (h *hosts) loadOrders(node int) {
+	h.eventually("the engine has loaded the bucket", func() error {
+		server, err := kv.Connect(h.t.Context(), h.endpoint(node, h.clusterLogin()), "")
+		if err != nil {
+			return err
+		}
+		defer func() { _ = server.Close() }()
+		return server.CreateBucket(h.t.Context(), "orders", "max_size=268435456;max_vbuckets=12;data_traffic_enabled=false;"+
+			"couch_bucket=orders;dbname=data/orders;warmup_backfill_task_shard_ratio=1.0")
+	})
+}
+
+// configOn returns a bucket's map on a node, or without a bucket the list of nodes.
+func (h *hosts) configOn(node int, bucket string) ([]byte, error) {
+	client, err := kv.Connect(h.t.Context(), h.endpoint(node, h.clusterLogin()), bucket)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = client.Close() }()
+	return client.ClusterConfig(h.t.Context())
+}
+
+// bucketStatus returns the HTTP status with which the management port answers a request for the map.
+func (h *hosts) bucketStatus(login kv.Credentials) int {
+	url := "https://" + hostAddress(0) + ":" + h.management + "/pools/default/b/orders"
+	request, err := http.NewRequestWithContext(h.t.Context(), http.MethodGet, url, http.NoBody)
+	require.NoError(h.t, err)
+	request.SetBasicAuth(login.User, login.Password)
+	answer, err := (&http.Transport{TLSClientConfig: h.endpoint(0, login).TLS, DisableKeepAlives: true}).RoundTrip(request)
+	require.NoError(h.t, err)
+	require.NoError(h.t, answer.Body.Close())
+	return answer.StatusCode
+}
+
+func TestTheManagementPortKnowsABucketThatRestartedEnginesRefuse(t *testing.T) {
+	h := startHosts(t)
+	shop, late := h.user("add", "shop", "--role", "data_reader:orders"), h.user("add", "late", "--role", "data_reader:orders")
+	stranger := h.user("add", "stranger", "--role", "data_reader:other")
+	h.must("maintenance", "on", "--for", "1h", "--reason", "delays the admission")
+	restart := func(node int) {
+		h.engines[node].kill()
+		h.engines[node].start()
+		h.eventually("the engine listens", func() error { return h.login(h.endpoint(node, shop), "") })
+		require.ErrorIs(t, h.login(h.endpoint(node, shop), "orders"), mcbp.StatusNoAccess)
+	}
+	restart(0)
+	assert.Equal(t, http.StatusOK, h.bucketStatus(shop))
+	assert.Equal(t, http.StatusOK, h.bucketStatus(h.clusterLogin()), "the engine tells this user that it has no such bucket")
+	assert.Equal(t, http.StatusNotFound, h.bucketStatus(stranger))
+	restart(1)
+	restart(2)
+	h.eventually("no node can check a login", func() error {
+		if status := h.bucketStatus(late); status != http.StatusServiceUnavailable {
+			return fmt.Errorf("status %d", status)
+		}
+		return nil
+	})
+}
+
+// A node that is added back gets a config-only bucket, and later loads its outdated actives into it.
+func TestANodeThatIsAddedBackServesNoOutdatedDocuments(t *testing.T) {
+	h := startHosts(t)
+	h.must("auto-failover", "off")
+	shop := h.user("add", "shop", "--role", "bucket_full_access:orders")
+	h.engines[2].kill()
+	h.must("failover", "n2")
+	h.engines[2].start()
+	h.eventually("the node is added back", func() error { // its engine may not listen yet
+		_, err := h.command("add-back", "n2")
+		return err
+	})
+	h.manager.kill() // a manager sends the maps when it starts, and then only every 30 s
+	h.manager.start()
+	h.eventually("the node has the map", func() error {
+		_, err := h.configOn(2, "orders")
+		return err
+	})
+	h.must("buckets", "create", "stock", "--vbuckets", "3") // its admission makes the agent check all buckets
+	h.loadOrders(2)                                         // the first step of the rebalance
+	require.ErrorIs(t, h.login(h.endpoint(2, shop), "orders"), mcbp.StatusNoAccess)
+	h.must("rebalance")
+	require.NoError(t, h.login(h.endpoint(2, shop), "orders"))
 }
 
 // persisted waits until a node has its copies on disk.

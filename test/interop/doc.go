@@ -5,4 +5,5 @@
 // KV and DCP agents, gomemcached with its UprFeed, and the gocb SDK. They keep working while vbuckets move.
 //
 // An application on gocb also runs through crashes, failovers and rebalances, and Porcupine judges the history of its durable changes.
+// Applications on the Node.js SDK, which npm installs, start while nodes restart.
 package interop
