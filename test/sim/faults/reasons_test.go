@@ -75,9 +75,10 @@ var (
 
 // obey does what the status advises and nothing else, until there is no outage. Unlike
 // [world.recover], it only repairs the machines that the advice names, and never those in lost,
-// which the operator switches off if they are impaired.
+// which the operator switches off if they are impaired. A machine that works is not lost.
 func (w *world) obey(lost []string) {
 	var done []string
+	lost = slices.DeleteFunc(lost, func(node string) bool { return w.conditionOf(w.machines[node]) == working })
 	for _, node := range lost {
 		if w.conditionOf(w.machines[node]) == impaired {
 			w.step("kill " + node)
