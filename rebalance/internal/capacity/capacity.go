@@ -232,20 +232,25 @@ const keysShare = 50
 
 // QuotaForReplicas returns 0 if so many nodes have the memory for all replicas of a bucket, or else
 // a quota in whole MiB that leaves a fifth to spare. Unlike [Judge], it needs neither a plan nor a
-// query, because it assumes that all copies have the same size.
+// query, because it assumes that all copies have the same size. Diverged copies take room too.
 func QuotaForReplicas(b cluster.BucketStatus, nodes int, memoryOn func(node string) health.Memory) int64 {
+	diverged, mostDiverged := map[string]int{}, 0
+	for _, c := range b.KeptChanges {
+		diverged[c.Node]++
+		mostDiverged = max(mostDiverged, diverged[c.Node])
+	}
 	var used, copies float64
 	for node, count := range b.Map.Nodes {
 		if m := memoryOn(node); m.Full > 0 {
 			used += float64(m.Documents) * float64(m.Quota) / float64(m.Full) // engines can't fill their whole quota
-			copies += float64(count.Active + count.Replica)
+			copies += float64(count.Active + count.Replica + diverged[node])
 		}
 	}
 	if copies == 0 || nodes == 0 || b.QuotaBytes == 0 {
 		return 0
 	}
 	wanted := (b.VBuckets - b.Map.Lost) * min(b.Replicas+1, nodes)
-	needed := used / copies * math.Ceil(float64(wanted)/float64(nodes))
+	needed := used / copies * (math.Ceil(float64(wanted)/float64(nodes)) + float64(mostDiverged))
 	if needed <= float64(b.QuotaBytes) {
 		return 0
 	}

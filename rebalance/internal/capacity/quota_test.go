@@ -1,6 +1,7 @@
 package capacity
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -28,4 +29,12 @@ func TestAQuotaIsOnlySuggestedIfTheReplicasDoNotFit(t *testing.T) {
 	assert.EqualValues(t, 130*mib, QuotaForReplicas(b, 2, memory), "96 MiB of documents need a quota of 103.2 MiB")
 	assert.Zero(t, QuotaForReplicas(b, 3, memory))
 	assert.Zero(t, QuotaForReplicas(b, 2, func(string) health.Memory { return health.Memory{} }), "nothing is known")
+
+	b.KeptChanges = slices.Repeat(cluster.Divergence{{Node: "n1"}}, 8)
+	crowded := func(node string) health.Memory {
+		m := memory(node)
+		m.Documents *= map[string]uint64{"n0": 1, "n1": 2}[node]
+		return m
+	}
+	assert.EqualValues(t, 173*mib, QuotaForReplicas(b, 3, crowded), "n1 needs 128 MiB with its diverged copies")
 }
