@@ -245,7 +245,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 			}
 			is := in.Health.Node(r.Node)
 			away := is.State == cluster.NodeDown || is.Problem == cluster.NodeUnresolved // any other unknown state ends within seconds
-			p.imminent = p.imminent || slices.Contains(active, r.Node) || r.Obstacle == "" && !away
+			p.imminent = p.imminent || r.Obstacle == "" && (slices.Contains(active, r.Node) || !away)
 		}
 	}
 	l := in.Members.Latest().Healing.Leaving
