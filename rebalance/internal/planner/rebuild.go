@@ -47,11 +47,13 @@ func (a Avoid) has(c Copy) bool {
 
 // Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else changes, and only nodes that already have copies get more.
 // Each slot goes to a server group that the chain lacks, if possible, and within that group to the node with the fewest copies for its weight.
+// Ties go to the node that is in most of the later short chains, because it can't take their slots.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
-	copies, groups := map[string]int{}, map[string]string{}
+	copies, inShort, groups := map[string]int{}, map[string]int{}, map[string]string{}
 	for _, chain := range doc.Map {
 		for _, node := range chain.Members() {
 			copies[node]++
+			inShort[node] += len(chain) - len(chain.Members())
 		}
 	}
 	members = slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool { return copies[n.Name] == 0 })
@@ -61,6 +63,9 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 	filled := doc.Map.Clone()
 	for vb, chain := range filled {
 		has := len(chain.Members())
+		for _, node := range chain.Members() {
+			inShort[node] -= len(chain) - has
+		}
 		if has == 0 || which == RebuildDurable && insync.Majority(has, len(chain)) {
 			continue
 		}
@@ -79,7 +84,8 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 				free = staying
 			}
 			best := slices.MinFunc(free, func(a, b cluster.Node) int {
-				return cmp.Or(cmp.Compare(crowd(a), crowd(b)), cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)))
+				return cmp.Or(cmp.Compare(crowd(a), crowd(b)), cmp.Compare(copies[a.Name]*max(1, b.Weight), copies[b.Name]*max(1, a.Weight)),
+					cmp.Compare(inShort[b.Name], inShort[a.Name]))
 			})
 			chain[place] = best.Name
 			copies[best.Name]++

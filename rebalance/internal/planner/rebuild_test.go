@@ -64,3 +64,9 @@ func TestALeavingNodeOnlyGetsReplicasThatNoOtherCanTake(t *testing.T) {
 	assert.Equal(t, "n1", replica(Avoid{Leaving: []string{"n2"}}))
 	assert.Equal(t, "n2", replica(Avoid{Leaving: []string{"n2"}, Nodes: map[string][]string{doc.Name: {"n1"}}}))
 }
+
+func TestARebuildLeavesRoomForItsLastReplica(t *testing.T) {
+	doc := store.BucketDoc{Map: vbmap.Map{{"c", ""}, {"a", "c"}, {"d", ""}, {"b", "a"}}}
+	filled := Fill(doc, []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d"}}, RebuildAll, Avoid{})
+	assert.Equal(t, vbmap.Map{{"c", "d"}, {"a", "c"}, {"d", "b"}, {"b", "a"}}, filled, "each node has two copies")
+}
