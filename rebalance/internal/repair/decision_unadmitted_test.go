@@ -38,6 +38,7 @@ func TestAnUnadmittedCopyOnlyGivesWayToOneThatHasAllDurableWrites(t *testing.T) 
 			assert.Equal(t, "b", d.Chain.Active(), name)
 		} else if assert.NotNil(t, d.Hold, name) {
 			assert.Equal(t, Conflict, d.Hold.Why, name)
+			assert.ElementsMatch(t, []string{"a", "b"}, d.Hold.Nodes, name)
 		}
 	}
 }

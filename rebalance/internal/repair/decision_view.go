@@ -182,7 +182,7 @@ func (v *view) containsAll(node string, others []string) verdict {
 
 // mustContain returns nil if node has the data of all others, or else why the vbucket is held.
 func (v *view) mustContain(node string, others ...string) *Hold {
-	for _, other := range others {
+	for _, other := range lists.Exclude(others, node) {
 		switch contains(v.copies[node], v.copies[other]) {
 		case no:
 			return v.conflict(node, other)
