@@ -170,6 +170,11 @@ func (c *Control) failoverCall(request cluster.FailoverRequest) operationCall {
 // refuseWaiting refuses the rebalance of a bucket that waits for a failed-over node. The rebalance
 // would fail or empty that node, and would cancel the rebuild of the other buckets.
 func (c *Control) refuseWaiting(ctx context.Context, request cluster.Request) error {
+	if len(c.Members.FailedOver()) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Limits.Apply)
+	defer cancel()
 	if request.Plan != nil {
 		request.Buckets = planner.BucketNames(request.Plan)
 	}
