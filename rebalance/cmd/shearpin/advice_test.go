@@ -106,7 +106,7 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 
 		c.require("shearpin buckets create single --vbuckets 8 --replicas 0")
-		c.says("shearpin auto-failover on", `warning: automatic failover can never act on a node that holds a part of bucket "single"`)
+		c.says("shearpin auto-failover on", `warning: automatic failover can never act on bucket "single"`)
 		require.NoError(t, c.nodes[2].Stop())
 		refused := advice.Refused([]string{"n2"})
 		c.reads(c.says("shearpin status", "was refused (no_copy)"), refused)
@@ -117,6 +117,7 @@ var stories = map[string]func(t *testing.T){
 		c.says("shearpin reports", "n2 came back")
 		require.NoError(t, c.nodes[1].Restart())
 		c.follow(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
+		c.follow(c.says("shearpin status", "Bring n2 back"), advice.FailedOver("n2")) // "orders" has failed over
 		c.follow(text, advice.Healed([]string{"n1"}))
 		c.healthy()
 		c.requireDocuments()

@@ -40,18 +40,25 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 	if c.Shared {
 		most++
 	}
-	buckets := slices.Sorted(maps.Keys(c.Replicas))
-	bare := slices.IndexFunc(buckets, func(bucket string) bool { return c.Replicas[bucket] == 0 })
 	switch {
 	case c.Nodes == 1:
 		warn("mode", "automatic failover can never act with a single node")
 	case most == 0:
 		warn("mode", "automatic failover can never act with 2 nodes and one manager: it can't tell a dead node from being cut off itself. "+
 			"Add a third node, or run several managers with etcd")
-	case bare >= 0:
-		warn("mode", "automatic failover can never act on a node that holds a part of bucket %q, because the bucket has no replica", buckets[bare])
 	}
 	if all != nil {
+		return all
+	}
+	var replicas []int // of the buckets that can fail over
+	for _, bucket := range slices.Sorted(maps.Keys(c.Replicas)) {
+		if c.Replicas[bucket] > 0 {
+			replicas = append(replicas, c.Replicas[bucket])
+		} else {
+			warn("mode", "automatic failover can never act on bucket %q, because it has no replica", bucket)
+		}
+	}
+	if all != nil && replicas == nil {
 		return all
 	}
 
@@ -63,8 +70,8 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 			s.After.Duration(), frozen)
 	}
 	fewest, why := c.Nodes, fmt.Sprintf("the cluster has %d nodes", c.Nodes)
-	if len(buckets) > 0 {
-		fewest = slices.Min(slices.Collect(maps.Values(c.Replicas)))
+	if len(replicas) > 0 {
+		fewest = slices.Min(replicas)
 	}
 	if s.RebuildAfter == cluster.Never && !c.Grouped && fewest < most { // the nodes of one group share no vbucket
 		most, why = fewest, "replicas are not rebuilt, and further nodes would have the last copies of some vbuckets"
@@ -72,7 +79,7 @@ func AutoFailoverWarnings(s cluster.AutoFailoverSettings, c Shape) (all []Warnin
 	if s.MaxNodes > most {
 		warn("max_nodes", "max_nodes is %d, but no more than %d can be failed over automatically: %s", s.MaxNodes, most, why)
 	}
-	if s.Mode == cluster.AutoFailoverOn && s.RebuildAfter != cluster.Never && len(buckets) > 0 && fewest+1 >= c.Nodes {
+	if s.Mode == cluster.AutoFailoverOn && s.RebuildAfter != cluster.Never && len(replicas) > 0 && fewest+1 >= c.Nodes {
 		warn("rebuild_after", "no replica can be rebuilt after a failover, because all %d nodes already have a copy of every vbucket", c.Nodes)
 	}
 	return all

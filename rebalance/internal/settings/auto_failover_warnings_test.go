@@ -25,6 +25,7 @@ func TestSettingsWithoutTheirIntendedEffectGetAWarning(t *testing.T) {
 		"the watch of two nodes":    {given{Mode: cluster.AutoFailoverWatch}, Shape{Nodes: 2}, `^mode: `},
 		"two nodes and etcd":        {given{}, Shape{Nodes: 2, Shared: true, Replicas: replicas(1, 1)}, `^rebuild_after: .*$`},
 		"a bucket without replicas": {given{}, Shape{Nodes: 5, Replicas: replicas(1, 0)}, `^mode: .*bucket "b".*$`},
+		"and one that fails over":   {given{After: 2}, Shape{Nodes: 5, Replicas: replicas(1, 0)}, `^mode: .*bucket "b".*\nafter: .*$`},
 		"a manager beside a node":   {given{}, Shape{Nodes: 3, ManagerOn: "n0"}, `^mode: .*machine of n0.*$`},
 		"a short delay":             {given{After: 2}, Shape{Nodes: 3}, `^after: a delay of 2s .* takes 5s .*$`},
 		"a short limits.frozen":     {given{After: 2}, Shape{Nodes: 3, Frozen: 2 * time.Second}, `^$`},
