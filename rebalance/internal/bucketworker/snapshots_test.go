@@ -99,15 +99,24 @@ func TestTheReadingOfANewCopyCountsUntilItIsReset(t *testing.T) {
 func TestCommandsThatMayEmptyACopy(t *testing.T) {
 	streams, listed := map[uint16]string{7: "n1"}, map[string]bool{}
 	for _, c := range []workercmd.Change{
-		workercmd.DeleteCopy{VB: 7}, workercmd.LoadFiles{VB: 7}, workercmd.OpenStreams{Streams: streams},
+		workercmd.DeleteCopy{VB: 7},
+		workercmd.LoadFiles{VB: 7},
+		workercmd.OpenStreams{Streams: streams},
 		workercmd.ApplyStates{Delete: []uint16{7}},
 	} {
 		assert.Equal(t, []uint16{7}, resetBy(c), "%#v", c)
 		listed[workercmd.SpecOf(c).Name] = true
 	}
 	for _, c := range []workercmd.Change{
-		workercmd.EndStreams{}, workercmd.ApplyStates{}, workercmd.OpenStreams{Streams: streams, Resume: true}, workercmd.Takeover{},
-		workercmd.SetState{}, workercmd.SetStream{}, workercmd.EnableTraffic{}, workercmd.Release{}, workercmd.ReleaseFiles{},
+		workercmd.EndStreams{},
+		workercmd.ApplyStates{},
+		workercmd.OpenStreams{Streams: streams, Resume: true},
+		workercmd.Takeover{},
+		workercmd.SetState{},
+		workercmd.SetStream{},
+		workercmd.EnableTraffic{},
+		workercmd.Release{},
+		workercmd.ReleaseFiles{},
 		workercmd.DownloadFiles{},
 	} {
 		assert.Empty(t, resetBy(c), "a failover needs the last reading after %#v", c)

@@ -132,6 +132,7 @@ func TestAnEphemeralActiveCrashesDuringARebalanceWithAWriteOnItsWay(t *testing.T
 }
 
 func TestAnEngineRestartsOnAFullDisk(t *testing.T) {
+	t.Parallel()
 	const (
 		prepare  = "small-disk n1, idle 5s, write, idle 6s\n"
 		restart  = "crash n1, fail-disk n1, start n1, idle 8s\n"
@@ -161,6 +162,7 @@ func TestAnEngineRestartsOnAFullDisk(t *testing.T) {
 }
 
 func TestCleanStopsRaiseNoAlarm(t *testing.T) {
+	t.Parallel()
 	const (
 		halt   = "stop-manager, halt n0, halt n1, halt n2\n"
 		boot   = "boot n0, start-manager, idle 5s, boot n1, idle 5s, boot n2, idle 12s, losses -> : 0\n"
@@ -189,6 +191,7 @@ func TestOlderFilesAreFoundAlthoughThePeersBootLater(t *testing.T) {
 }
 
 func TestAMachineStaysDeadAfterAPowerFailure(t *testing.T) {
+	t.Parallel()
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			tellIdle(t, shape{nodes: 3, replicas: replicas, agents: true, declared: []string{"orders"}}, `

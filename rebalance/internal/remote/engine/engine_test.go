@@ -142,6 +142,7 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.ReadAdmission{}), ask(enginecmd.Reach{}),
 		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}), ask(enginecmd.MeasureDisk{Directory: "data"}),
 		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),
+		ask(enginecmd.Unload{Bucket: "orders", Load: "an earlier load"}),
 		func(ctx context.Context, send enginecmd.Send) (any, error) {
 			if err := enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}); err != nil {
 				return nil, err
