@@ -27,10 +27,8 @@
 //     is lost for good.
 //   - No loss is reported after only clean stops of persistent buckets. This is checked at all times.
 //
-// The checks allow for three limits that the manual states. A failover may be refused if the node was lost together with the manager, during a move
+// The checks allow for two limits that the manual states. A failover may be refused if the node was lost together with the manager, during a move
 // or in a bucket's first 2 s. After a crash without a failover, the load may stay uneven.
-// And clean stops of an idle bucket may raise a warning, if a replica is missing or its node has no
-// actives.
 //
 // testdata/stories has sequences that once lost writes. To try random ones:
 //

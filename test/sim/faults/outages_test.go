@@ -65,8 +65,6 @@ type history struct {
 	// cleanSince is the time from which there were only clean stops. It is zero after any other fault,
 	// until the cluster is whole again.
 	cleanSince time.Time
-	// unprovable are the vbuckets that [world.noteUnprovable] has found.
-	unprovable []vbucket
 }
 
 // cleanSteps give a persistent bucket no reason to lose anything.
@@ -79,9 +77,6 @@ func (w *world) record(step string) (done func()) {
 		w.cleanSince = time.Time{}
 	}
 	w.filesReplaced = w.filesReplaced || step == "wipe" || step == "restore"
-	if step == "stop" && w.quiet.Load() {
-		w.noteUnprovable()
-	}
 	manager := w.manager
 	return func() {
 		if w.manager != manager {
@@ -295,31 +290,12 @@ func (w *world) rebuildObstacle(b bucket, status rebalance.Status) string {
 	return ""
 }
 
-// noteUnprovable allows for a limit that the manual states. An engine that stops without a write
-// since its start looks as if it was given its old files. Only its replicas can refute that, and
-// only if their own stops were provably clean, which takes an active on their nodes.
-func (w *world) noteUnprovable() {
-	for _, at := range w.allVBuckets() {
-		hasNoActive := func(node string) bool { // also true of an empty slot
-			return !slices.ContainsFunc(vbucketsOf(at.bucket), func(other vbucket) bool { return w.activeOf(other) == node })
-		}
-		if slices.ContainsFunc(w.chainOf(at), hasNoActive) {
-			w.unprovable = append(w.unprovable, at)
-		}
-	}
-}
-
 // checkNoFalseLoss requires that clean stops cause no report of a loss in a persistent bucket.
 func (w *world) checkNoFalseLoss(b rebalance.BucketStatus) {
-	if w.cleanSince.IsZero() || b.Kind == rebalance.Ephemeral {
-		return
-	}
-	isProvable := func(vb uint16) bool { return !slices.Contains(w.unprovable, vbucket{b.Name, vb}) }
 	for _, loss := range b.Losses {
-		if loss.Found.After(w.cleanSince) && slices.ContainsFunc(loss.VBuckets, isProvable) {
+		if !w.cleanSince.IsZero() && loss.Found.After(w.cleanSince) && w.bucket(b.Name).Kind != rebalance.Ephemeral {
 			w.accusef("there were only clean stops since %s, but %s reports the loss %+v", w.cleanSince.Format(time.TimeOnly), b.Name, loss)
 			w.cleanSince = time.Time{} // once is enough
-			return
 		}
 	}
 }
