@@ -5,6 +5,7 @@ package sim
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -220,6 +221,9 @@ func (w *world) look(n *simNode) {
 		n.watch = client
 	}
 	infos, err := n.watch.VBuckets(ctx)
+	if errors.Is(err, mcbp.StatusConfigOnly) && len(n.states) == 0 {
+		return // a member that no rebalance has used yet only has the map
+	}
 	require.NoError(w.t, err)
 	n.states = map[uint16]mcbp.VBucketState{}
 	for vb, info := range infos {
