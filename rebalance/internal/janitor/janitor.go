@@ -246,7 +246,9 @@ func (j *process) next(c *actors.Context) {
 // run does the work of one run. It stops waiting for silent failed-over nodes when waiting ends.
 func (j *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
 	j.Retirer.DismissAgents(ctx)
-	j.Engines.IdentifyAll(ctx)
+	// An agent backs off before it tries a stopped engine again, which would delay each bucket's rebuild.
+	isStopped := func(node string) bool { return j.Health.Node(node).Problem == cluster.NodeRefused }
+	j.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(j.Members.FailedOver()), isStopped)...)
 	if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
 		j.Workers.StopForeign(ctx, docs)
 	}

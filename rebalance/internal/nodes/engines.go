@@ -102,8 +102,8 @@ func (g *Engines) verify(ctx context.Context, name string) error {
 }
 
 // IdentifyAll asks all members' engines for their identity, and gives one to those without.
-func (g *Engines) IdentifyAll(ctx context.Context) {
-	given := g.identifyEach(ctx, g.members.All())
+func (g *Engines) IdentifyAll(ctx context.Context, except ...string) {
+	given := g.identifyEach(ctx, slices.DeleteFunc(g.members.All(), func(n cluster.Node) bool { return slices.Contains(except, n.Name) }))
 	g.identifyEach(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
 }
 
