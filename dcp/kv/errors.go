@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"strings"
+	"syscall"
 	"unicode"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
@@ -93,6 +94,9 @@ func MayReturn(err error) bool {
 
 // lost reports whether a connection broke before the node had answered.
 func lost(err error) bool {
+	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) { // a custom dialer may not wrap them
+		return true
+	}
 	var socket *net.OpError
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &socket) && (socket.Op == "read" || socket.Op == "write")
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -239,6 +240,12 @@ func TestFailuresOfRealConnectionsAreDiagnosed(t *testing.T) {
 	}
 	assert.True(t, strings.HasPrefix(m.Node("fine").Version, "8."), m.Node("fine").Version)
 	assert.NotZero(t, m.Node("fine").DiskFree)
+}
+
+func TestAConnectionThatBreaksDuringLoginIsNoLoginProblem(t *testing.T) {
+	for _, cause := range []error{syscall.EPIPE, syscall.ECONNRESET} {
+		assert.Equal(t, cluster.NodeRefused, Diagnose(&kv.ConnectError{Step: kv.StepSASL, Err: cause}).Problem, cause)
+	}
 }
 
 func TestDiagnosisNeedsNoConnectError(t *testing.T) {
