@@ -96,6 +96,9 @@ func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
 
 func TestAnUnchangedMapIsNotSentAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		// The admissions of the new bucket may have changed the list, which then waits for its batch.
+		require.NoError(t, fc.cluster.publisher.Publish(t.Context(), publish.NodeList))
+		synctest.Wait()
 		ops := fc.journal()
 		require.NoError(t, fc.published())
 		require.NoError(t, fc.published())
