@@ -41,7 +41,11 @@ var layers = [][]string{
 	{"~orchestrator"},
 	{"~autofailover", "~inspect"},
 	{"rebalance"},
+	{testKit},
 }
+
+// testKit is only compiled into tests, so it may use the embedded node and the test bed.
+const testKit = "rebalance/rebalancetest"
 
 // testHelpers are the packages under test that any test may import, besides those in test/support.
 var testHelpers = []string{"test/engine/daemon", "test/long", "test/memnet", "test/needs", "test/seeds"}
@@ -78,6 +82,9 @@ func TestImportsGoOneWay(t *testing.T) {
 			dir, ok := ours(imported)
 			switch {
 			case !ok, dir == s.dir:
+			case s.dir == testKit && (dir == "test/support/testbed" || within(dir, "dcp/kvnode")):
+			case dir == testKit && !s.test:
+				assert.Failf(t, "only tests use the test kit", "%s imports %s", s.file, dir)
 			case within(dir, "test"):
 				assert.Truef(t, s.test && (slices.Contains(testHelpers, dir) || within(dir, "test/support")), "%s imports %s", s.file, dir)
 			case folder(dir) > folder(s.dir):

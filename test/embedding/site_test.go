@@ -5,10 +5,8 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net"
 	"path/filepath"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -26,6 +24,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/memnet"
 	"github.com/shearpin/shearpin/test/seeds"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 const (
@@ -33,7 +32,7 @@ const (
 	vbuckets = 6
 	keys     = 32
 
-	enginePort, agentPort = ":11210", ":11299"
+	enginePort, agentPort = testbed.EnginePort, testbed.AgentPort
 )
 
 var orders = rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: 1}
@@ -44,6 +43,7 @@ type site struct {
 	// ctx ends after an hour.
 	ctx    context.Context
 	agents bool
+	bed    *testbed.Bed
 	net    *memnet.Network
 	log    *slog.Logger
 	store  store.Store
@@ -52,10 +52,7 @@ type site struct {
 	// machines has the latest machine of each node.
 	machines map[string]*machine
 
-	mu sync.Mutex
-	// hosts are all that have dialled or listened, and cuts the pairs of hosts between which packets are dropped.
-	hosts map[string]bool
-	cuts  map[[2]string]bool
+	mu    sync.Mutex
 	lines bytes.Buffer
 }
 
@@ -75,7 +72,7 @@ func onSite(t *testing.T, agents bool, test func(t *testing.T, s *site)) {
 		s := &site{
 			t: t, ctx: ctx, agents: agents, net: memnet.New(seeds.First(), time.Millisecond), store: store.NewMemory(),
 			earlyEnd: fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: fault.AnyVBucket}),
-			machines: map[string]*machine{}, hosts: map[string]bool{}, cuts: map[[2]string]bool{},
+			machines: map[string]*machine{},
 		}
 		s.log = slog.New(slog.NewTextHandler(s, nil))
 		t.Cleanup(func() {
@@ -84,6 +81,7 @@ func onSite(t *testing.T, agents bool, test func(t *testing.T, s *site)) {
 				t.Logf("the end of the log:\n%s", s.lines.Bytes()[max(0, s.lines.Len()-20_000):])
 			}
 		})
+		s.bed = testbed.New(t, s.net)
 		test(t, s)
 	})
 }
@@ -103,62 +101,26 @@ func (s *site) Write(line []byte) (int, error) {
 
 // dialer returns the dial function of a host. Across a cut it gets no answer, not even a refusal.
 func (s *site) dialer(from string) func(ctx context.Context, network, addr string) (net.Conn, error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.hosts[from] = true
-	return func(ctx context.Context, network, addr string) (net.Conn, error) {
-		for to, _, _ := net.SplitHostPort(addr); s.isCut(from, to); {
-			select {
-			case <-time.After(time.Second):
-			case <-ctx.Done():
-				return nil, &net.OpError{Op: "dial", Net: network, Err: ctx.Err()}
-			}
-		}
-		return s.net.Dialer(from)(ctx, network, addr)
-	}
+	return s.bed.Dialer(from)
 }
 
-func (s *site) isCut(a, b string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return a != b && (s.cuts[[2]string{a, b}] || s.cuts[[2]string{a, everybody}] || s.cuts[[2]string{b, everybody}])
-}
-
-// everybody stands for all other hosts, including future ones.
-const everybody = "*"
+const everybody = testbed.Everybody
 
 // cut drops all packets between two hosts, or ends that.
-func (s *site) cut(a, b string, cut bool) {
-	s.mu.Lock()
-	s.cuts[[2]string{a, b}], s.cuts[[2]string{b, a}] = cut, cut
-	hosts := slices.Sorted(maps.Keys(s.hosts))
-	s.mu.Unlock()
-	for _, other := range hosts {
-		for _, port := range []string{enginePort, agentPort} {
-			s.net.Stall(a, other+port, s.isCut(a, other))
-			s.net.Stall(other, a+port, s.isCut(a, other))
-		}
-	}
-}
+func (s *site) cut(a, b string, cut bool) { s.bed.Cut(a, b, cut) }
 
 // start starts a node on a host. A new disk is s.t.TempDir().
 func (s *site) start(name, host, disk string) *machine {
 	s.t.Helper()
 	m := &machine{Node: rebalance.Node{Name: name, Addr: host + enginePort}, host: host, disk: disk}
-	var err error
-	m.engine, err = kvnode.Start(kvnode.Options{
-		Name: name, Listener: s.net.Listen(m.Addr), Dial: s.dialer(host), Hooks: s.earlyEnd.For(name),
-		Dir: filepath.Join(disk, "data"), DiskNoSync: true, BucketsOnDemand: true,
-	})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { s.stop(m) })
+	m.engine = s.bed.StartEngine(name, host, filepath.Join(disk, "data"), func(o *kvnode.Options) { o.Hooks = s.earlyEnd.For(name) })
+	s.t.Cleanup(func() { s.stop(m) }) // the test may have replaced the agent
 	if s.agents {
-		m.Agent = host + agentPort
-		m.agent, err = rebalance.OpenAgent(s.ctx, rebalance.AgentConfig{
-			Node: name, Engine: m.Addr, Listener: s.net.Listen(m.Agent), Dial: s.dialer(host), State: filepath.Join(disk, "agent"), Log: s.log.With("on", host),
-			SetUsers: func(context.Context, []byte, []byte) error { return nil },
+		m.agent = s.bed.StartAgent(m.Node, host, func(c *rebalance.AgentConfig) {
+			c.State, c.Log = filepath.Join(disk, "agent"), s.log.With("on", host)
+			c.SetUsers = func(context.Context, []byte, []byte) error { return nil }
 		})
-		require.NoError(s.t, err)
+		m.Agent = m.agent.Addr()
 	}
 	s.machines[name] = m
 	return m
@@ -196,10 +158,7 @@ func (s *site) config(nodes ...rebalance.Node) rebalance.Config {
 
 func (s *site) open(config rebalance.Config) *rebalance.Cluster {
 	s.t.Helper()
-	c, err := rebalance.Open(s.ctx, config)
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { assert.NoError(s.t, c.Close(context.Background())) })
-	return c
+	return testbed.OpenManager(s.t, config)
 }
 
 // cluster opens a cluster of new nodes, with the bucket.

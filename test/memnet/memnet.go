@@ -57,6 +57,30 @@ func (n *Network) Listen(addr string) net.Listener {
 	return l
 }
 
+// Forward hands the connections of a real socket to the listener with the same address, and returns
+// the error of the socket's Accept. No fault affects these connections. They are closed if nobody
+// listens, or if done is closed before they are accepted.
+func (n *Network) Forward(socket net.Listener, done <-chan struct{}) error {
+	for {
+		c, err := socket.Accept()
+		if err != nil {
+			return err
+		}
+		n.mu.Lock()
+		l := n.listeners[socket.Addr().String()]
+		n.mu.Unlock()
+		if l != nil {
+			select {
+			case l.arrived <- c:
+				continue
+			case <-l.gone:
+			case <-done:
+			}
+		}
+		c.Close()
+	}
+}
+
 // Dialer returns a dial function for the dialer named who.
 func (n *Network) Dialer(who string) func(ctx context.Context, network, addr string) (net.Conn, error) {
 	return func(ctx context.Context, _, addr string) (net.Conn, error) {

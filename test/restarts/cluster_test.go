@@ -21,11 +21,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 	"github.com/shearpin/shearpin/test/memnet"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // cluster has a bucket, usually with one vbucket, and a copy of each vbucket on each node.
 type cluster struct {
 	t       *testing.T
+	bed     *testbed.Bed
 	network *memnet.Network
 	store   *failingStore
 	config  rebalance.Config
@@ -65,6 +67,8 @@ func withoutBucket(t *testing.T, nodes int, latency time.Duration, test func(t *
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{t: t, network: memnet.New(1, latency), engines: map[string]*kvnode.Node{}, dirs: map[string]string{}, faults: fault.NewScript(1)}
+		t.Cleanup(func() { actortest.Elapse(time.Minute) }) // closed connections may still have data in transit
+		c.bed = testbed.New(t, c.network)
 		c.config = rebalance.Config{Dial: c.network.Dialer("manager"), DivergedFolder: t.TempDir(), Management: rebalance.Management{Disabled: true}}
 		for i := range nodes {
 			name := fmt.Sprint("n", i)
@@ -73,32 +77,17 @@ func withoutBucket(t *testing.T, nodes int, latency time.Duration, test func(t *
 		}
 		c.store = &failingStore{Store: store.NewMemory()}
 		c.openManager()
-		defer c.close()
 		test(t, c)
 	})
 }
 
 func (c *cluster) openManager() {
 	c.config.Store = c.store
-	manager, err := rebalance.Open(c.t.Context(), c.config)
-	require.NoError(c.t, err)
-	c.manager = manager
-}
-
-func (c *cluster) close() {
-	assert.NoError(c.t, c.manager.Close(c.t.Context()))
-	for _, engine := range c.engines {
-		assert.NoError(c.t, engine.Close())
-	}
-	actortest.Elapse(time.Minute) // closed connections may still have data in transit
+	c.manager = testbed.OpenManager(c.t, c.config)
 }
 
 func (c *cluster) start(name string) {
-	engine, err := kvnode.Start(kvnode.Options{
-		Name: name, Listener: c.network.Listen(name + ":11210"), Dir: c.dirs[name], DiskNoSync: true, BucketsOnDemand: true, Faults: c.faults,
-	})
-	require.NoError(c.t, err)
-	c.engines[name] = engine
+	c.engines[name] = c.bed.StartEngine(name, name, c.dirs[name], func(o *kvnode.Options) { o.Faults = c.faults })
 }
 
 func (c *cluster) stop(name string) { require.NoError(c.t, c.engines[name].Close()) }

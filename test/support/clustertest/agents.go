@@ -1,15 +1,12 @@
 package clustertest
 
 import (
-	"context"
 	"testing"
-	"time"
-
-	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // Agents are the agents of a [World], by node.
@@ -28,22 +25,15 @@ func (a Agents) OnMembers(t *testing.T) Option {
 // Start starts an agent for a node, and returns the agent's address.
 func (a Agents) Start(t *testing.T, node rebalance.Node, options ...func(*rebalance.AgentConfig)) string {
 	t.Helper()
-	config := rebalance.AgentConfig{
-		Node: node.Name, Engine: node.Addr, Listen: "127.0.0.1:0", Credentials: Admin, Log: Log().With("agent", node.Name),
-	}
-	if network := Network(t); network != nil {
-		config.Listen, config.Listener, config.Dial = "", network.Listen(node.Name+":11299"), network.Dialer("agent-"+node.Name)
-	}
-	for _, option := range options {
-		option(&config)
-	}
-	agent, err := rebalance.OpenAgent(t.Context(), config)
-	require.NoError(t, err)
-	a[node.Name] = agent
-	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		defer cancel()
-		require.NoError(t, agent.Close(ctx))
+	agent := testbed.For(t).StartAgent(node, node.Name, func(c *rebalance.AgentConfig) {
+		c.Credentials, c.Log, c.Dial = Admin, Log().With("agent", node.Name), Dialer(t, "agent-"+node.Name)
+		if Network(t) == nil {
+			c.Listen, c.Listener = "127.0.0.1:0", nil
+		}
+		for _, option := range options {
+			option(c)
+		}
 	})
+	a[node.Name] = agent
 	return agent.Addr()
 }

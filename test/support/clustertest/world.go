@@ -2,19 +2,19 @@ package clustertest
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"os"
 	"testing"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/support/testbed"
 )
 
 // World is a managed cluster of embedded nodes, with one bucket. It is closed when its test ends.
@@ -25,13 +25,14 @@ type World struct {
 	Cluster *rebalance.Cluster
 	Bucket  rebalance.BucketConfig
 
+	kit *rebalancetest.Kit
 	// connecting guards clients. Virtual time would stand still while a goroutine waits for a mutex.
 	connecting chan struct{}
 	clients    map[connection]*kv.Client
 }
 
 // Admin is the user that the nodes of a [World] accept.
-var Admin = kv.Credentials{User: "manager", Password: "secret"}
+var Admin = testbed.Admin
 
 // Orders is the bucket of most tests.
 var Orders = rebalance.BucketConfig{Name: "orders", VBuckets: 16, Replicas: 1}
@@ -60,53 +61,44 @@ func LikeRealEngines(t *testing.T) func(*kvnode.Options) {
 // NewWith is like [New], but lets tune change the options of each node.
 func NewWith(t *testing.T, nodes, members int, bucket rebalance.BucketConfig, tune func(*kvnode.Options), options ...Option) *World {
 	t.Helper()
-	network := Network(t)
-	if network == nil {
+	if Network(t) == nil {
 		t.Parallel()
 		checkGoroutinesEnd(t)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
 	w := &World{T: t, Ctx: ctx, Nodes: map[string]*kvnode.Node{}, Bucket: bucket, connecting: make(chan struct{}, 1), clients: map[connection]*kv.Client{}}
-	log := Log()
-	config := rebalance.Config{Credentials: Admin, Log: log, JanitorInterval: time.Hour, Dial: Dialer(t, "manager")}
-	config.Management.Disabled = network != nil // it needs a socket
-	for i := range nodes {
-		name := fmt.Sprintf("n%d", i)
-		options := kvnode.Options{Name: name, User: Admin.User, Password: Admin.Password, Log: log}
-		if network != nil {
-			options.Listener = network.Listen(name + ":11210")
-		}
-		tune(&options)
-		node, err := kvnode.Start(options)
-		require.NoError(t, err)
-		t.Cleanup(func() { _ = node.Close() })
-		w.Nodes[name] = node
-		if i < members {
-			config.Nodes = append(config.Nodes, w.Node(name))
-		}
+	w.kit = startKit(t, nodes, tune)
+	config := w.kit.Config()
+	for _, node := range config.Nodes {
+		w.Nodes[node.Name] = w.kit.Engine(node.Name)
 	}
+	config.Nodes, config.JanitorInterval, config.Dial = config.Nodes[:members], time.Hour, Dialer(t, rebalancetest.Manager)
+	config.Store, config.DivergedFolder = nil, "" // the library's defaults need tests too
 	for _, option := range options {
 		option(&config)
 	}
-	cluster, err := rebalance.Open(ctx, config)
-	require.NoError(t, err)
-	w.Cluster = cluster
-	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		defer cancel()
-		require.NoError(t, cluster.Close(ctx))
-	})
-	require.NoError(t, cluster.CreateBucket(ctx, bucket))
+	w.Cluster = Open(t, config)
+	require.NoError(t, w.Cluster.CreateBucket(ctx, bucket))
 	return w
 }
 
-// StartEngine starts a node outside any [World]. The result describes that node under any name.
+// startKit starts nodes that have no disks, unless tune gives them some.
+func startKit(t *testing.T, nodes int, tune func(*kvnode.Options)) *rebalancetest.Kit {
+	t.Helper()
+	return rebalancetest.Start(t, rebalancetest.Options{Nodes: nodes, Log: Log(), ConfigureEngine: func(o *kvnode.Options) {
+		o.Dir, o.DiskNoSync, o.BucketsOnDemand = "", false, false
+		if Network(t) == nil {
+			o.Listener, o.Dial = nil, nil
+		}
+		tune(o)
+	}})
+}
+
+// StartEngine starts a node outside any [World], in real time. The result describes that node under any name.
 func StartEngine(t *testing.T) (named func(name string) rebalance.Node) {
 	t.Helper()
-	node, err := kvnode.Start(kvnode.Options{Name: "engine"})
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, node.Close()) })
+	node := startKit(t, 1, func(o *kvnode.Options) { o.Name, o.User, o.Password = "engine", "", "" }).Engine("n0")
 	return func(name string) rebalance.Node { return rebalance.Node{Name: name, Addr: node.Addr()} }
 }
 
@@ -116,10 +108,7 @@ func Open(t *testing.T, config rebalance.Config) *rebalance.Cluster {
 	if config.Log == nil {
 		config.Log = Log()
 	}
-	cluster, err := rebalance.Open(t.Context(), config)
-	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, cluster.Close(context.Background())) })
-	return cluster
+	return testbed.OpenManager(t, config)
 }
 
 // Log returns a logger that discards everything, unless SHEARPIN_TEST_LOG is set.
@@ -137,14 +126,15 @@ func (w *World) Node(name string) rebalance.Node {
 
 // Kill crashes a node.
 func (w *World) Kill(name string) {
-	w.Nodes[name].Kill()
+	require.Same(w.T, w.kit.Engine(name), w.Nodes[name], "a test that replaces an engine must kill it directly")
+	w.kit.Kill(name)
 	w.ForgetClient(name)
 }
 
 // StartAgain starts a node that was stopped or killed, and waits for its warm-up.
 func (w *World) StartAgain(name string) {
 	w.T.Helper()
-	require.NoError(w.T, w.Nodes[name].Restart())
+	w.kit.Restart(name)
 	require.NoError(w.T, w.Nodes[name].Warm(w.Ctx))
 }
 
@@ -156,7 +146,7 @@ func (w *World) Restart(nodes ...string) {
 		w.ForgetClient(name)
 	}
 	for _, name := range nodes {
-		require.NoError(w.T, w.Nodes[name].Restart())
+		w.kit.Restart(name)
 	}
 }
 

@@ -1,0 +1,25 @@
+// Package rebalancetest runs whole clusters in a test's process: embedded nodes, optionally with
+// agents, on a network that can be partitioned. Everything is closed when the test ends.
+//
+//	kit, manager := rebalancetest.Open(t, rebalancetest.Options{Agents: true}, orders)
+//	err := kit.Write(ctx, "orders", 100)
+//	kit.Kill("n1")
+//	// Let the code under test react.
+//	err = kit.CheckWrites(ctx)
+//
+// If the code under test opens the manager itself, call [Start] instead, and give it [Kit.Config].
+//
+// # Real and virtual time
+//
+// The same test works in both. Inside [testing/synctest.Test], the kit opens no socket, because
+// virtual time stands still while a goroutine waits for one. Timeouts then take no real time, but
+// the management port is off, and only [Kit.Client] and the Dial of [Kit.Config] reach the nodes.
+//
+// In real time, the nodes also accept TCP connections at their loopback addresses, so that SDKs
+// work. Partitions don't affect those connections.
+//
+// # The race detector
+//
+// Run tests in virtual time with "go test -race -cpu 1". With more processors, the race detector of
+// Go 1.26 can crash when two timers fire at once (go.dev/issue/78156). It still finds races with one.
+package rebalancetest

@@ -1,0 +1,105 @@
+package rebalancetest
+
+import (
+	"errors"
+	"sync/atomic"
+
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/dcp/kvnode/fault"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/test/support/testbed"
+)
+
+// Kill crashes a node's engine, which loses the data that is not on disk yet, and stops its agent.
+// Their connections close. For a machine that falls silent instead, call [Kit.Partition] first.
+func (k *Kit) Kill(name string) {
+	k.t.Helper()
+	m := k.machine(name)
+	m.engine.Kill()
+	if m.agent == nil {
+		return
+	}
+	if err := testbed.Close(m.agent); err != nil {
+		k.t.Fatalf("rebalancetest: stopping the agent of %s: %v", name, err)
+	}
+}
+
+// Restart starts a node's engine and agent again, with the same addresses and files. At least one of
+// them must be down; one that runs is left alone. Restart doesn't wait for the manager to admit the node.
+func (k *Kit) Restart(name string) {
+	k.t.Helper()
+	m := k.machine(name)
+	err := m.engine.Restart()
+	if m.isAgentDown() && (err == nil || errors.Is(err, kvnode.ErrRunning)) {
+		k.startAgent(m)
+	} else if err != nil {
+		k.t.Fatalf("rebalancetest: restarting %s: %v", name, err)
+	}
+}
+
+func (m *machine) isAgentDown() bool {
+	if m.agent == nil {
+		return false
+	}
+	select {
+	case <-m.agent.Done():
+		return true
+	default:
+		return false
+	}
+}
+
+// Partition cuts a group of machines off from all others, until [Kit.Heal]. A name is a node's, or
+// [Manager]. The group's members still reach each other, and leave any earlier group. Clients stay with
+// the machines that are in no group. Packets are dropped in silence: connections stall, and dials hang.
+func (k *Kit) Partition(names ...string) {
+	k.t.Helper()
+	if len(names) == 0 {
+		k.t.Fatalf("rebalancetest: a partition needs at least one name")
+	}
+	for _, name := range names {
+		if name != Manager {
+			k.machine(name)
+		}
+	}
+	k.bed.Partition(names...)
+}
+
+// Heal ends all partitions. Stalled connections that are still open deliver their data.
+func (k *Kit) Heal() { k.bed.Heal() }
+
+// Inject breaks the next stream that is set up between any two nodes, so call it just before a
+// rebalance. [fault.EarlyStreamEnd] and [fault.UnknownOpaque] crash the stream's consumer connection.
+// The test fails unless the fault fires before the next call of Inject, and before the test ends.
+func (k *Kit) Inject(kind fault.Kind) {
+	k.t.Helper()
+	plan := fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket, Log: k.options.Log})
+	plan.Arm()
+	k.plan.Store(plan)
+	k.t.Cleanup(func() {
+		k.t.Helper()
+		if _, fired := plan.Record(); !fired {
+			k.t.Errorf("rebalancetest: the injected fault %v never fired", kind)
+		}
+	})
+}
+
+// hooks passes a node's frames to the latest fault, because a running node can't get new hooks.
+type hooks struct {
+	plan *atomic.Pointer[fault.Plan]
+	node string
+}
+
+func (h hooks) Received(c kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
+	if plan := h.plan.Load(); plan != nil {
+		return plan.For(h.node).Received(c, vb, f)
+	}
+	return kvnode.Action{}
+}
+
+func (h hooks) Sending(c kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
+	if plan := h.plan.Load(); plan != nil {
+		return plan.For(h.node).Sending(c, vb, f)
+	}
+	return kvnode.Action{}
+}

@@ -1,0 +1,102 @@
+package rebalancetest_test
+
+import (
+	"context"
+	"math"
+	"sync"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+)
+
+func TestCheckWritesFindsOneMissingOrChangedDocument(t *testing.T) {
+	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
+		kit, _ := rebalancetest.Open(t, options, orders)
+		require.NoError(t, kit.Write(t.Context(), "orders", 10))
+		require.NoError(t, kit.Write(t.Context(), "orders", 10))
+		require.NoError(t, kit.CheckWrites(t.Context()))
+
+		client := kit.Client("orders")
+		require.NoError(t, client.Delete(t.Context(), "rebalancetest-20", 0))
+		require.EqualError(t, kit.CheckWrites(t.Context()),
+			`rebalancetest: acknowledged writes are lost: 1 of 20 in bucket "orders", starting with rebalancetest-20`)
+
+		_, err := client.Set(t.Context(), "rebalancetest-1", kv.Item{Value: []byte("changed")})
+		require.NoError(t, err)
+		require.ErrorContains(t, kit.CheckWrites(t.Context()), "2 of 20")
+	})
+}
+
+// crashBeforePersisting writes 20 documents, and restarts n0 before any of them reaches its disk.
+func crashBeforePersisting(t *testing.T, kit *rebalancetest.Kit) {
+	t.Helper()
+	kit.Engine("n0").SetDiskRate(kvnode.DiskStalled)
+	require.NoError(t, kit.Write(t.Context(), "orders", 20))
+	kit.Kill("n0")
+	kit.Engine("n0").SetDiskRate(0)
+	kit.Restart("n0")
+}
+
+func TestCheckWritesFindsWhatACrashWithoutReplicasLoses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1}, unreplicated)
+		require.NoError(t, kit.Write(t.Context(), "orders", 5))
+		synctest.Wait()
+		crashBeforePersisting(t, kit)
+		err := kit.CheckWrites(t.Context())
+		require.ErrorIs(t, err, rebalancetest.ErrLostWrites)
+		require.ErrorContains(t, err, "20 of 25")
+	})
+}
+
+func TestCheckWritesIgnoresTheOutdatedCopiesOfARestartedEngine(t *testing.T) {
+	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
+		kit, _ := rebalancetest.Open(t, options, orders)
+		crashBeforePersisting(t, kit)
+		require.NoError(t, kit.CheckWrites(t.Context()))
+	})
+}
+
+func TestCheckWritesFailsWithoutProof(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 2}, unreplicated)
+		require.ErrorContains(t, kit.CheckWrites(t.Context()), "no acknowledged write")
+		require.NoError(t, kit.Write(t.Context(), "orders", 20))
+		kit.Partition("n1")
+		require.Error(t, kit.Write(t.Context(), "orders", 20))
+		err := kit.CheckWrites(t.Context())
+		require.ErrorContains(t, err, "can't check")
+		require.NotErrorIs(t, err, rebalancetest.ErrLostWrites)
+		kit.Heal()
+		require.NoError(t, kit.CheckWrites(t.Context()), "the write that failed doesn't count")
+	})
+}
+
+func TestWritersCanRunDuringARebalance(t *testing.T) {
+	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
+		kit, manager := rebalancetest.Open(t, options, orders)
+		require.NoError(t, kit.Write(t.Context(), "orders", 1))
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		var writers sync.WaitGroup
+		t.Cleanup(writers.Wait)
+		for range 2 {
+			writers.Go(func() {
+				for ctx.Err() == nil { // a takeover may make a write ambiguous
+					assert.Error(t, kit.Write(ctx, "orders", math.MaxInt))
+				}
+			})
+		}
+		require.NoError(t, manager.AddNode(ctx, kit.StartNode("n3")))
+		require.NoError(t, runRebalance(t, manager).Err)
+		stop()
+		writers.Wait()
+		require.NoError(t, kit.CheckWrites(t.Context()))
+	})
+}
