@@ -36,6 +36,10 @@
 // [Cluster.Status] describes everything and gives advice. [Cluster.Explain] diagnoses one vbucket. [Cluster.Events] delivers each [Event].
 // [Cluster.Unmet] says why the cluster is not [Healthy], [Balanced] or [Settled], and [Cluster.Await] waits until it is.
 //
+// # Test
+//
+// Package rebalance/rebalancetest runs a whole cluster in a test, in real or virtual time, with faults.
+//
 // # Other packages
 //
 // All are below github.com/shearpin/shearpin:

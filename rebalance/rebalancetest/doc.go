@@ -21,5 +21,6 @@
 // # The race detector
 //
 // Run tests in virtual time with "go test -race -cpu 1". With more processors, the race detector of
-// Go 1.26 can crash when two timers fire at once (go.dev/issue/78156). It still finds races with one.
+// Go 1.26 can crash when two timers fire at once (go.dev/issue/78156). It still finds races with
+// one.
 package rebalancetest

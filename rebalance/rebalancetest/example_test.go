@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
 )
 
-// crashAbortsRebalance ends a stream early. The consumer connection crashes, its supervisor restarts
-// it, and the rebalance is aborted.
+// crashAbortsRebalance ends a stream early. The consumer connection crashes, its supervisor
+// restarts it, and the rebalance is aborted.
 func crashAbortsRebalance(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, orders := t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 8}

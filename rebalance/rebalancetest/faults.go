@@ -24,8 +24,9 @@ func (k *Kit) Kill(name string) {
 	}
 }
 
-// Restart starts a node's engine and agent again, with the same addresses and files. At least one of
-// them must be down; one that runs is left alone. Restart doesn't wait for the manager to admit the node.
+// Restart starts a node's engine and agent again, with the same addresses and files. At least one
+// of them must be down; one that runs is left alone. Restart doesn't wait for the manager to admit
+// the node.
 func (k *Kit) Restart(name string) {
 	k.t.Helper()
 	m := k.machine(name)
@@ -50,8 +51,9 @@ func (m *machine) isAgentDown() bool {
 }
 
 // Partition cuts a group of machines off from all others, until [Kit.Heal]. A name is a node's, or
-// [Manager]. The group's members still reach each other, and leave any earlier group. Clients stay with
-// the machines that are in no group. Packets are dropped in silence: connections stall, and dials hang.
+// [Manager]. The group's members still reach each other, and leave any earlier group. Clients stay
+// with the machines that are in no group. Packets are dropped in silence: connections stall, and
+// dials hang.
 func (k *Kit) Partition(names ...string) {
 	k.t.Helper()
 	if len(names) == 0 {
@@ -69,8 +71,9 @@ func (k *Kit) Partition(names ...string) {
 func (k *Kit) Heal() { k.bed.Heal() }
 
 // Inject breaks the next stream that is set up between any two nodes, so call it just before a
-// rebalance. [fault.EarlyStreamEnd] and [fault.UnknownOpaque] crash the stream's consumer connection.
-// The test fails unless the fault fires before the next call of Inject, and before the test ends.
+// rebalance. [fault.EarlyStreamEnd] and [fault.UnknownOpaque] crash the stream's consumer
+// connection. The test fails unless the fault fires before the next call of Inject, and before the
+// test ends.
 func (k *Kit) Inject(kind fault.Kind) {
 	k.t.Helper()
 	plan := fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket, Log: k.options.Log})

@@ -14,6 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestEachInjectedCrashAbortsOneRebalance(t *testing.T) {
@@ -62,7 +63,8 @@ func TestAPartitionSilencesOldAndNewConnectionsUntilItHeals(t *testing.T) {
 		kit, _ := rebalancetest.Open(t, options, orders)
 		config := kit.Config()
 		connect := func(ctx context.Context, name string) (*kv.Client, error) {
-			return kv.Connect(ctx, kv.Endpoint{Node: name, Addr: kit.Engine(name).Addr(), Credentials: config.Credentials, Dial: config.Dial}, "orders")
+			endpoint := kv.Endpoint{Node: name, Addr: kit.Engine(name).Addr(), Credentials: config.Credentials, Dial: config.Dial}
+			return kv.Connect(ctx, endpoint, "orders")
 		}
 		briefly := func() context.Context {
 			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -91,6 +93,7 @@ func TestAPartitionSilencesOldAndNewConnectionsUntilItHeals(t *testing.T) {
 }
 
 func TestAgentsReplicateWhileTheManagerIsCutOff(t *testing.T) {
+	long.Only(t)
 	for _, agents := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			kit, _ := rebalancetest.Open(t, rebalancetest.Options{Agents: agents}, orders)
@@ -102,6 +105,7 @@ func TestAgentsReplicateWhileTheManagerIsCutOff(t *testing.T) {
 }
 
 func TestAPartitionedNodeIsFailedOverAutomatically(t *testing.T) {
+	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		kit, manager := rebalancetest.Open(t, rebalancetest.Options{Agents: true}, orders)
 		require.NoError(t, manager.SetAutoFailover(t.Context(), rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 5}))

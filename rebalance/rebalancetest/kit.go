@@ -38,13 +38,13 @@ type Options struct {
 	// ConfigureEngine can change the options of each new engine; it may be nil. Partitions need the
 	// kit's Listener and Dial, [Kit.Inject] its Hooks, and [Kit.Write] its User and Password.
 	ConfigureEngine func(*kvnode.Options)
-	// ConfigureAgent can change an agent's configuration before each start; it may be nil. Partitions
-	// need the kit's Listener and Dial.
+	// ConfigureAgent can change an agent's configuration before each start; it may be nil.
+	// Partitions need the kit's Listener and Dial.
 	ConfigureAgent func(*rebalance.AgentConfig)
 }
 
-// Kit has the nodes of one test. Each node keeps its data in a temporary folder. Like a real engine,
-// it has no bucket after a restart until a manager reaches it.
+// Kit has the nodes of one test. Each node keeps its data in a temporary folder. Like a real
+// engine, it has no bucket after a restart until a manager reaches it.
 //
 // [Kit.Write] and [Kit.CheckWrites] may be called from any goroutine. The other methods are for the
 // test's goroutine, because they stop the test if they fail, as with an unknown node's name.
@@ -108,9 +108,10 @@ func Open(t testing.TB, options Options, buckets ...rebalance.BucketConfig) (*Ki
 	return k, manager
 }
 
-// Config returns a configuration for [rebalance.Open], with the nodes that the kit started with. Change
-// any field except Dial, and Management in virtual time. All calls return the same in-memory store,
-// so closing a manager and opening another is a restart. Close the manager before the test ends.
+// Config returns a configuration for [rebalance.Open], with the nodes that the kit started with.
+// Change any field except Dial, and Management in virtual time. All calls return the same in-memory
+// store, so closing a manager and opening another is a restart. Close the manager before the test
+// ends.
 func (k *Kit) Config() rebalance.Config {
 	return rebalance.Config{
 		Nodes: slices.Clone(k.initial), Credentials: testbed.Admin, Store: k.store, DivergedFolder: k.diverged, Log: k.options.Log,
@@ -184,8 +185,9 @@ func (k *Kit) machine(name string) *machine {
 // eventTimeout outlasts the default delay of an automatic failover, but not the timeout of go test.
 const eventTimeout = 8 * time.Minute
 
-// Next returns a subscription's next event of the type E, and discards the events before it. It stops
-// the test if the subscription is closed or has dropped events, or after waiting for eight minutes.
+// Next returns a subscription's next event of the type E, and discards the events before it. It
+// stops the test if the subscription is closed or has dropped events, or after waiting for eight
+// minutes.
 func Next[E, T any](t testing.TB, events *actors.Subscription[T]) E {
 	t.Helper()
 	timeout := time.After(eventTimeout)

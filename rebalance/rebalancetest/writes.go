@@ -18,8 +18,8 @@ import (
 // ErrLostWrites means that [Kit.CheckWrites] has found documents missing or changed.
 var ErrLostWrites = errors.New("acknowledged writes are lost")
 
-// Client returns a new client for a bucket, which is closed when the test ends. It uses the engines'
-// own account. [Kit.CheckWrites] doesn't know of its writes.
+// Client returns a new client for a bucket, which is closed when the test ends. It uses the
+// engines' own account. [Kit.CheckWrites] doesn't know of its writes.
 func (k *Kit) Client(bucket string) *kvclient.Client {
 	client := kvclient.New(k.clientOptions(bucket))
 	k.t.Cleanup(client.Close)
@@ -32,9 +32,9 @@ func (k *Kit) clientOptions(bucket string) kvclient.Options {
 	return kvclient.Options{Bucket: bucket, Seeds: slices.Clone(k.seeds), Credentials: testbed.Admin, Dial: k.bed.Dialer(clientHost)}
 }
 
-// Write writes n new documents with [kvclient.Client.SetDurably], one after another, and records each
-// acknowledgement for [Kit.CheckWrites]. It stops at the first error. The keys are rebalancetest-1,
-// rebalancetest-2 and so on, and each document's value is its key.
+// Write writes n new documents with [kvclient.Client.SetDurably], one after another, and records
+// each acknowledgement for [Kit.CheckWrites]. It stops at the first error. The keys are
+// rebalancetest-1, rebalancetest-2 and so on, and each document's value is its key.
 func (k *Kit) Write(ctx context.Context, bucket string, n int) error {
 	client := kvclient.New(k.clientOptions(bucket))
 	defer client.Close()
@@ -53,8 +53,9 @@ func (k *Kit) Write(ctx context.Context, bucket string, n int) error {
 // CheckWrites reads every document whose [Kit.Write] was acknowledged from its active. If any is
 // missing or has another value, the error wraps [ErrLostWrites].
 //
-// Any other error means that nothing is proven: no write was acknowledged, or a document could not be
-// read for 30 s. After a failover, the newest writes may be unreadable until they have replicas again.
+// Any other error means that nothing is proven: no write was acknowledged, or a document could not
+// be read for 30 s. After a failover, the newest writes may be unreadable until they have replicas
+// again.
 func (k *Kit) CheckWrites(ctx context.Context) error {
 	k.mu.Lock()
 	acknowledged := maps.Clone(k.acknowledged)
@@ -93,7 +94,8 @@ func (k *Kit) checkBucket(ctx context.Context, bucket string, keys []string) (er
 // read returns a document's value, or "" if the document doesn't exist.
 func read(ctx context.Context, client *route.Client, key string) (value string, err error) {
 	err = client.Follow(ctx, key, true, func(ctx context.Context, node *kv.Client, vb uint16) error {
-		// A restarted engine serves reads from outdated copies, but refuses writes until it is admitted.
+		// A restarted engine serves reads from outdated copies, but refuses writes until it is
+		// admitted.
 		if _, err := node.Replace(ctx, vb, "rebalancetest-absent", nil, 0, 0, 0); !errors.Is(err, mcbp.StatusKeyNotFound) {
 			return cmp.Or(err, errors.New("a document that was never written exists"))
 		}

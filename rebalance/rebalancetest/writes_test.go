@@ -6,13 +6,16 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestCheckWritesFindsOneMissingOrChangedDocument(t *testing.T) {
@@ -47,7 +50,7 @@ func TestCheckWritesFindsWhatACrashWithoutReplicasLoses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		kit, _ := rebalancetest.Open(t, rebalancetest.Options{Nodes: 1}, unreplicated)
 		require.NoError(t, kit.Write(t.Context(), "orders", 5))
-		synctest.Wait()
+		actortest.Elapse(time.Second) // these reach the disk
 		crashBeforePersisting(t, kit)
 		err := kit.CheckWrites(t.Context())
 		require.ErrorIs(t, err, rebalancetest.ErrLostWrites)
@@ -79,6 +82,7 @@ func TestCheckWritesFailsWithoutProof(t *testing.T) {
 }
 
 func TestWritersCanRunDuringARebalance(t *testing.T) {
+	long.Only(t)
 	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
 		kit, manager := rebalancetest.Open(t, options, orders)
 		require.NoError(t, kit.Write(t.Context(), "orders", 1))

@@ -48,7 +48,7 @@ func TestActorsDocShowsCodeThatRuns(t *testing.T) {
 
 func TestEmbeddingShowsCodeThatRuns(t *testing.T) {
 	sources := readDoc(t, "rebalance/example_protoactor_test.go") + readDoc(t, "rebalance/example_embedding_test.go") +
-		readDoc(t, "test/embedding/reconciler.go")
+		readDoc(t, "test/embedding/reconciler.go") + readDoc(t, "rebalance/rebalancetest/example_test.go")
 	blocks := regexp.MustCompile("(?ms)^```go\n(.*?)^```").FindAllStringSubmatch(readDoc(t, "docs/embedding.md"), -1)
 	require.NotEmpty(t, blocks)
 	for _, block := range blocks {

@@ -21,9 +21,9 @@ const (
 // route leads from one host to an address on another.
 type route struct{ from, to, addr string }
 
-// listen listens on a port of a host. In real time, the address is that of a loopback socket, so that
-// SDKs can connect too. The socket outlives the listener, or another process might take the port
-// during a restart.
+// listen listens on a port of a host. In real time, the address is that of a loopback socket, so
+// that SDKs can connect too. The socket outlives the listener, or another process might take the
+// port during a restart.
 func (b *Bed) listen(host, port string) net.Listener {
 	b.t.Helper()
 	if IsVirtualTime() {

@@ -1,6 +1,6 @@
 // Package testbed runs embedded nodes and agents on the hosts of a network that can be partitioned.
-// The public kit, rebalance/rebalancetest, is built on it. Tests use it directly for faults that the
-// kit doesn't offer, such as moving a disk to another host.
+// The public kit, rebalance/rebalancetest, is built on it. Tests use it directly for faults that
+// the kit doesn't offer, such as moving a disk to another host.
 //
 // Users' tests compile this package, so it must not register flags or import a test framework.
 package testbed
@@ -34,7 +34,8 @@ var (
 // IsVirtualTime reports whether the caller is in a synctest bubble, whose clock starts in 2000.
 func IsVirtualTime() bool { return time.Now().Before(processStart) }
 
-// Bed has the hosts of one test. When the test ends, it closes their agents, and then their engines.
+// Bed has the hosts of one test. When the test ends, it closes their agents, and then their
+// engines.
 type Bed struct {
 	// Net carries the connections of all dialers.
 	Net *memnet.Network
@@ -46,8 +47,8 @@ type Bed struct {
 	mu      sync.Mutex
 	engines []*kvnode.Node
 	agents  []*rebalance.Agent
-	// In real time, sockets has the loopback socket that stands for each host:port, and hosts has the
-	// host of each socket's address.
+	// In real time, sockets has the loopback socket that stands for each host:port, and hosts has
+	// the host of each socket's address.
 	sockets map[string]net.Listener
 	hosts   map[string]string
 	// Two hosts can't reach each other if they are a pair in cuts, or on different sides.
