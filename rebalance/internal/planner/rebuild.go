@@ -45,7 +45,7 @@ func (a Avoid) has(c Copy) bool {
 	return slices.Contains(a.Nodes[c.Bucket], c.Node) || slices.Contains(a.Copies, c)
 }
 
-// Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else changes, and only nodes that already have copies get more.
+// Fill returns a map with as many empty replica slots filled as the nodes allow. Nothing else changes, and only the bucket's servers get copies.
 // Each slot goes to a server group that the chain lacks, if possible, and within that group to the node with the fewest copies for its weight.
 // Ties go to the node that is in most of the later short chains, because it can't take their slots.
 func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoid) vbmap.Map {
@@ -56,7 +56,9 @@ func Fill(doc store.BucketDoc, members []cluster.Node, which Rebuild, avoid Avoi
 			inShort[node] += len(chain) - len(chain.Members())
 		}
 	}
-	members = slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool { return copies[n.Name] == 0 })
+	members = slices.DeleteFunc(slices.Clone(members), func(n cluster.Node) bool {
+		return copies[n.Name] == 0 && !slices.Contains(doc.Servers, n.Name)
+	})
 	for _, n := range members {
 		groups[n.Name] = n.Group
 	}

@@ -70,3 +70,9 @@ func TestARebuildLeavesRoomForItsLastReplica(t *testing.T) {
 	filled := Fill(doc, []cluster.Node{{Name: "a"}, {Name: "b"}, {Name: "c"}, {Name: "d"}}, RebuildAll, Avoid{})
 	assert.Equal(t, vbmap.Map{{"c", "d"}, {"a", "c"}, {"d", "b"}, {"b", "a"}}, filled, "each node has two copies")
 }
+
+func TestARebuildUsesAnEmptyServerButNoNewNode(t *testing.T) {
+	doc := store.BucketDoc{Map: vbmap.Map{{"a", ""}, {"b", "a"}}, Servers: []string{"a", "b", "empty"}}
+	filled := Fill(doc, []cluster.Node{{Name: "new"}, {Name: "a"}, {Name: "b"}, {Name: "empty"}}, RebuildAll, Avoid{})
+	assert.Equal(t, vbmap.Chain{"a", "empty"}, filled[0])
+}
