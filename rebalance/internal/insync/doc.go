@@ -45,7 +45,8 @@
 //     Only a repair admits a load, after comparing its copies and storing its ID. Until then the load has no streams and takes no part in a move,
 //     so it can acknowledge no durable write that needs a replica. A repair's commands name the load that they rely on, and so does the end of
 //     a failover's write block. A restarted active is compared by what it had in its file: see unadmitted.go. If it has both lost changes and
-//     made new ones, a replica replaces it under steps 6 to 8.
+//     made new ones, a replica replaces it under steps 6 to 8. So does one that has its whole
+//     file, but the possible loss is then reported.
 //     A copy whose files may have been put back counts as having forgotten until the others show
 //     that they have no more: see unchanged.go. A load that refuses admission for good has
 //     acknowledged nothing, so it may be ended as in a crash: see refused.go.

@@ -43,7 +43,7 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 		return Decision{}, nil, false
 	case slices.Contains(v.unsaved, node):
 		return Decision{}, v.conflict(heir, node), true
-	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind):
+	case !slices.Contains(v.replaceable, node) && (!other.Serves || heirBehind) && !hasFileOf(other, own):
 		// The others may lack durable writes that the copy has. On one branch, the usual rules would let a stream mix the two histories.
 		return Decision{}, v.conflict(heir, node), own.UUID == other.UUID
 	case own.State == mcbp.VBucketActive:
@@ -51,4 +51,10 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	}
 	decision.Discarded = append(decision.Discarded, node)
 	return decision, nil, true
+}
+
+// hasFileOf reports whether heir has all that an unadmitted copy had in its file. If heir lacks an
+// acknowledged durable write, so does that copy, and a conflict would protect nothing.
+func hasFileOf(heir, unadmitted Copy) bool {
+	return fork(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
 }

@@ -42,3 +42,16 @@ func TestAnUnadmittedCopyOnlyGivesWayToOneThatHasAllDurableWrites(t *testing.T) 
 		}
 	}
 }
+
+// Neither copy is known to be in sync. The one on a had 90 changes in its file, and has 95 now.
+func TestAnUnadmittedCopyGivesWayToOneThatHasItsWholeFile(t *testing.T) {
+	log := []kv.FailoverEntry{{UUID: 2, Seqno: 90}, {UUID: 1}}
+	own := Copy{State: mcbp.VBucketDead, HighSeqno: 95, HighPrepared: 80, UUID: 2, FailoverLog: log, Unadmitted: true, Loaded: 90}
+	decide := func(history ...kv.FailoverEntry) Decision {
+		other := Copy{State: mcbp.VBucketReplica, HighSeqno: 100, HighPrepared: 100, UUID: history[0].UUID, FailoverLog: history}
+		return Decide(Case{Chain: vbmap.Chain{"a", "b"}, Servers: []string{"a", "b"}, Copies: map[string]Copy{"a": own, "b": other}})
+	}
+	assert.Equal(t, vbmap.Chain{"b", "a"}, decide(log[1]).Chain)
+	assert.Equal(t, []string{"a"}, decide(log[1]).Discarded)
+	assert.NotNil(t, decide(kv.FailoverEntry{UUID: 3, Seqno: 89}, log[1]).Hold, "b lacks the file's last change")
+}
