@@ -36,6 +36,8 @@ type trace struct {
 	Saved   uint64 `json:"saved,omitempty"`
 	Started uint64 `json:"started,omitempty"`
 	Sample  Branch `json:"sample,omitzero"`
+	// Branched is how much Branches has changed since the engine's last start.
+	Branched uint64 `json:"branched,omitempty"`
 	// Addr is the node's address. At another one, the files may be a copy, and the old engine may have run on since it was made.
 	Addr string `json:"addr,omitempty"`
 }
@@ -55,6 +57,13 @@ func traceOf(answer workercmd.Copies) (t trace) {
 		}
 	}
 	return t
+}
+
+// next returns the trace for a later answer of the same load.
+func (t trace) next(answer workercmd.Copies) trace {
+	now := traceOf(answer)
+	now.Started, now.Sample, now.Branched = t.Started, sampleOf(answer), t.Branched+now.Branches-t.Branches
+	return now
 }
 
 // asLoaded returns the answer of a node without the changes that its actives have made before admitting clients.
@@ -91,7 +100,7 @@ const (
 	none restart = iota
 	// clean means a restart after a clean stop.
 	clean
-	// unchanged means that the stop was clean, and that the engine has the same data as at its previous start. Either nobody has written to it since,
+	// unchanged means that the stop was clean, and that the engine has the same data and branches as at its previous start. Either nobody has written to it since,
 	// or its files were restored from a copy made at that time.
 	unchanged
 	// unproved means that the node has no active, so that a clean stop looks like a crash. It has no
@@ -121,7 +130,8 @@ func (t *Tracker) neverAdmitted(name string) bool {
 
 // restarted finds out whether and how a node's engine was restarted, and records its load and trace.
 func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
-	is, loaded, was, before := traceOf(answer), traceOf(asLoaded(answer)), t.traces[name], t.loads[name]
+	was, before := t.traces[name], t.loads[name]
+	is, loaded := was.next(answer), traceOf(asLoaded(answer))
 	noLess := loaded.Seqnos >= was.Seqnos && loaded.Written >= was.Written
 	switch {
 	case t.sameLoad(name, answer), before.Emptied:
@@ -130,7 +140,7 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	case noLess && t.HasRefused(name): // it had nothing but its files
 		found = clean
 	case noLess && is.Branches != 0 && is.Branches == was.Branches && !t.hasOlderFiles(name, answer):
-		if found = clean; loaded.Written == was.Started && !t.neverAdmitted(name) {
+		if found = clean; loaded.Written == was.Started && was.Branched == 0 && !t.neverAdmitted(name) {
 			found = unchanged
 		}
 	case noLess && answer.Load == "" && t.neverAdmitted(name):
@@ -140,7 +150,10 @@ func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart
 	default:
 		found = killed
 	}
-	if is.Started, is.Sample = was.Started, sampleOf(answer); found != none && !answer.Admits {
+	if found != none {
+		is.Branched, t.node(name).stoppedCleanly = 0, found == clean || found == unchanged
+	}
+	if found != none && !answer.Admits {
 		is.Started = loaded.Written
 	}
 	now := load{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
@@ -161,7 +174,8 @@ func (t *Tracker) setTrace(name string, now trace) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
 	shrunk := now.Seqnos < was.Seqnos || now.OnDisk < was.OnDisk
-	t.dirty = t.dirty || now.Branches != was.Branches || now.Addr != was.Addr || now.Started != was.Started || firstWrite || shrunk
+	t.dirty = t.dirty || now.Branches != was.Branches || now.Addr != was.Addr || firstWrite || shrunk ||
+		now.Started != was.Started || now.Branched != was.Branched
 	t.traces[name] = now
 }
 
@@ -170,9 +184,7 @@ func (t *Tracker) setTrace(name string, now trace) {
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
 		if answer.Admits && answer.Load != "" && answer.Load == t.loads[name].ID && !p.At.Before(t.latest(name).at) {
-			now := traceOf(answer)
-			now.Started, now.Sample = t.traces[name].Started, sampleOf(answer)
-			t.setTrace(name, now)
+			t.setTrace(name, t.traces[name].next(answer))
 		}
 	}
 }

@@ -73,6 +73,8 @@ type evidence struct {
 type node struct {
 	// lastAdmitting is the node's last answer while it admitted clients.
 	lastAdmitting workercmd.Copies
+	// stoppedCleanly means that its load began after a clean stop.
+	stoppedCleanly bool
 	// refused is the last time at which it was found to refuse clients, outside of a poll.
 	refused time.Time
 	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.

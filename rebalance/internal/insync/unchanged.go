@@ -3,6 +3,7 @@ package insync
 import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -10,6 +11,21 @@ import (
 // written to it. But its files may also have been put back, and then the other copies have the later
 // writes. Machines don't boot together, so the verdict waits for those copies. Meanwhile the copy
 // counts as having forgotten, so that going on without them is reported as a possible loss.
+//
+// The other copies may be missing, or unable to prove their own clean stop. So a repair avoids the
+// doubt where it can: it gives one active a new branch, which the files of that start lack.
+
+// NeedsBranch reports whether a node's actives still have the branches of its last clean stop.
+func (t *Tracker) NeedsBranch(name string) bool {
+	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.neverAdmitted(name) && !t.HasRefused(name)
+}
+
+// NoteBranch records a node's answer after a new branch, which would otherwise look like a crash.
+func (t *Tracker) NoteBranch(name string, answer workercmd.Copies) {
+	if t.sameLoad(name, answer) {
+		t.setTrace(name, t.traces[name].next(answer))
+	}
+}
 
 // verdict says whether a restart has cost a copy any changes.
 type verdict uint8

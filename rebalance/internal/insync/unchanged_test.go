@@ -70,3 +70,22 @@ func TestTheNextManagerKnowsUndecidedGapsAndRefusedLoads(t *testing.T) {
 		require.Empty(t, next.RefusedLoads())
 	}
 }
+
+func TestANewBranchTellsAnIdleNodeFromOlderFiles(t *testing.T) {
+	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": loadedAgain(0, "2", 1, 100)})
+	require.True(t, tracker.NeedsBranch("A"))
+	tracker.NoteBranch("A", loadedAgain(0, "2", 7, 100))
+	require.False(t, tracker.NeedsBranch("A"))
+	tracker.Admitting("A")
+	stored, err := tracker.TakeRecord("u")
+	require.NoError(t, err)
+	kept, err := os.ReadFile("testdata/records/branched.json") // don't adapt it to a change: clusters have such records
+	require.NoError(t, err)
+	for _, record := range [][]byte{stored, kept} {
+		for branch, expected := range map[uint64]restart{7: clean, 1: killed} {
+			next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
+			require.NoError(t, err)
+			require.Equal(t, expected, next.restarted("A", loadedAgain(0, "3", branch, 100)))
+		}
+	}
+}

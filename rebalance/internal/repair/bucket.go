@@ -182,6 +182,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 	p := l.phases(decisions)
 	p.closeStreams(ctx)
 	p.setStates(ctx)
+	p.beginBranches(ctx)
 	p.admit(ctx) // clients need not wait for the streams
 	p.exclude(ctx)
 	if first && again && len(p.broken) == 0 { // clients are waiting for the next round, which a hung link would delay

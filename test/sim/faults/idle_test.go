@@ -177,7 +177,11 @@ func TestCleanStopsRaiseNoAlarm(t *testing.T) {
 		"after a promotion inside a snapshot": `kill-agent n1, kill-agent n2, write, withhold n0, start-agent n1, start-agent n2, idle 12s
 			crash n0, deliver, idle 8s, shearpin failover n0 --allow-unsafe -> ok
 			idle 12s, acknowledge
-			` + reboot,
+			` + reboot + reboot,
+		"without replicas": "shearpin failover n0 -> ok\nidle 12s\n" + reboot + reboot,
+		"beside a node without actives": `stop n0, wipe n0, start n0, idle 15s
+			stop without-actives, start n0, idle 15s
+			` + reboot + reboot,
 	} {
 		t.Run(name, func(t *testing.T) { tellIdle(t, threeNodes("orders"), "write, idle 12s\n"+story+"usable -> true") })
 	}
@@ -188,6 +192,14 @@ func TestOlderFilesAreFoundAlthoughThePeersBootLater(t *testing.T) {
 	tellIdle(t, threeNodes("orders"), `
 		write, idle 12s, stop n0, save n0, start n0, idle 12s, stop-manager, write, idle 6s, halt n0, halt n1, halt n2, restore n0
 		boot n0, start-manager, idle 12s, boot n1, boot n2, idle 15s, usable -> true`)
+}
+
+// Neither a manager nor a replica has seen the writes that the older files lack.
+func TestOlderFilesAreFoundWithoutReplicas(t *testing.T) {
+	tellIdle(t, threeNodes("orders"), `
+		write, idle 12s, shearpin failover n1 -> ok
+		idle 12s, stop n0, save n0, start n0, idle 12s, stop-manager, write, idle 6s, stop n0, restore n0
+		start n0, start-manager, idle 15s, buckets -> a possible loss`)
 }
 
 func TestAMachineStaysDeadAfterAPowerFailure(t *testing.T) {
