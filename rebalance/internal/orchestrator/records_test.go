@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/store"
+	"github.com/shearpin/shearpin/test/support/wiretest"
 )
 
 // recordsIn returns the records of an empty store.
@@ -115,4 +116,11 @@ func TestTheRecordOfARunningRebalanceListsNoMoves(t *testing.T) {
 	record, _, err := r.running(t.Context())
 	require.NoError(t, err)
 	assert.Equal(t, 20, record.Report.Buckets[0].Omitted)
+}
+
+func TestStoredRebalancesAndHealingAreReadWithoutLoss(t *testing.T) {
+	wiretest.Check(t, "testdata/records.txt", []wiretest.Message{
+		wiretest.Of("unfinished", unfinished{}),
+		wiretest.Of("healing", catalog.Healing{}),
+	})
 }
