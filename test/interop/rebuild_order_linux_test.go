@@ -1,6 +1,7 @@
 package interop
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -8,6 +9,8 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance"
 	control "github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
@@ -125,4 +128,53 @@ func TestReplicasComeBackWithTheLeastWork(t *testing.T) {
 	s.must("rebalance", "--detach")
 	awaitReturn()
 	s.must("verify", "orders")
+}
+
+// A stream can't deliver deletions whose tombstones are purged, so the old copies must start over.
+func TestAReusedCopyBringsNoDeletedDocumentBack(t *testing.T) {
+	needs.That(t, *engine != "", "-engine, because embedded nodes purge no tombstones")
+	const documents = 256
+	c := &turn{hosts: initHosts(newEmptySite(t), 4, 1, "vbuckets: 1024", "vbuckets: 8", "auto_failover:", "#")}
+	c.api = control.NewSocketClient(c.path("c.sock"))
+	defer c.api.Close()
+	c.start()
+	c.writeDurably("orders", documents)
+	c.awaitQuiet(c.engines)
+	c.must("wait", "--healthy")
+	c.engines[3].kill()
+	c.must("failover", "n3")
+	c.must("rebalance", "--rebuild-only")
+
+	data := c.documentsOf("orders")
+	defer data.Close()
+	for i := range documents {
+		require.NoError(t, data.Delete(t.Context(), fmt.Sprint("document-", i), 0))
+	}
+	for node := range 3 {
+		c.purgeTombstones(node)
+	}
+	c.engines[3].start()
+	c.must("add-back", "n3")
+	c.must("rebalance")
+	c.must("verify", "orders")
+	for i := range documents {
+		_, err := data.Get(t.Context(), fmt.Sprint("document-", i))
+		require.ErrorIs(t, err, mcbp.StatusKeyNotFound)
+	}
+}
+
+func (t *turn) purgeTombstones(node int) {
+	ctx := t.t.Context()
+	client, err := kv.Connect(ctx, t.admin(node), "orders")
+	require.NoError(t.t, err)
+	defer func() { assert.NoError(t.t, client.Close()) }()
+	seqnos, err := client.AllVBSeqnos(ctx)
+	require.NoError(t.t, err)
+	for vb, seqno := range seqnos {
+		require.NoError(t.t, client.SeqnoPersistence(ctx, vb, seqno))
+		require.NoError(t.t, client.Compact(ctx, vb, time.Now().Add(time.Hour)))
+		stats := map[string]string{}
+		require.NoError(t.t, client.Stats(ctx, fmt.Sprint("vbucket-seqno ", vb), func(key, value string) { stats[key] = value }))
+		require.Regexp(t.t, "^[1-9]", stats[fmt.Sprintf("vb_%d:purge_seqno", vb)])
+	}
 }
