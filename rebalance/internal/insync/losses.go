@@ -20,13 +20,10 @@ import (
 // Nothing is missing if a survivor is in sync, and the other voters are not a majority. If they are, they may merely be cut off, and may have
 // acknowledged writes since the survivors were last known to be complete.
 func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
-	others, departed := t.voters(vb, chain)
+	others, departed := t.otherVoters(vb, chain, survivors)
 	loss := &cluster.PossibleLoss{}
 	for _, node := range survivors {
 		gap, behind := t.gaps[Key{vb, node}]
-		if !gap.Excluded && !gap.Forgot {
-			others-- // this voter survives, with all that it has confirmed
-		}
 		completeUntil := gap.Since
 		if !behind {
 			completeUntil, loss.InSync = t.savedUntil[node], true
@@ -45,6 +42,25 @@ func (t *Tracker) Lacks(vb uint16, chain vbmap.Chain, survivors []string) *clust
 		loss.Reason = strings.Join(departed, " and ") + " may have confirmed durable writes until after leaving the chain"
 	}
 	return loss
+}
+
+// otherVoters counts a vbucket's voters, except the survivors that have all that they confirmed.
+func (t *Tracker) otherVoters(vb uint16, chain vbmap.Chain, survivors []string) (count int, departed []string) {
+	count, departed = t.voters(vb, chain)
+	for _, node := range survivors {
+		if gap := t.gaps[Key{vb, node}]; !gap.Excluded && !gap.Forgot {
+			count--
+		}
+	}
+	return count, departed
+}
+
+// ReplicasSuffice reports whether no copy outside a chain can make up for a loss of its active.
+// Either the replicas lack nothing, or they are merely behind, and the active has fed no other copy.
+func (t *Tracker) ReplicasSuffice(vb uint16, chain vbmap.Chain) bool {
+	others, departed := t.otherVoters(vb, chain, chain.Replicas())
+	onlyBehind := len(departed) == 0 && Durable(chain) && !Majority(others, len(chain))
+	return onlyBehind || t.Lacks(vb, chain, chain.Replicas()) == nil
 }
 
 // WithoutNodes returns what may be lost if some nodes are failed over although other copies are left. It skips vbuckets with a voter on another

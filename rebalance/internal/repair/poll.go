@@ -108,10 +108,10 @@ func (l *poll) caseOf(vb uint16) Case {
 }
 
 // canReplaceActive reports whether the active may have lost changes in a restart, but its replicas
-// have every acknowledged change. As in a failover, servers outside the chain then don't matter:
+// are the best copies left. As in a failover, servers outside the chain then don't matter:
 // only a move could have made one of them active, and a move leaves a fast-forward chain.
 func (l *poll) canReplaceActive(c Case) bool {
-	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && l.known.Lacks(c.VB, c.Chain, c.Chain.Replicas()) == nil
+	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && l.known.ReplicasSuffice(c.VB, c.Chain)
 }
 
 // unanswered reports whether a request failed because the node did not answer. A refusal is an answer.
