@@ -230,6 +230,8 @@ type plans struct {
 	awaited, unhealthy []string
 	// imminent means that the manager is about to start a rebalance.
 	imminent bool
+	// halfBack means that a node was added back, but needs an operator for its other buckets.
+	halfBack bool
 	// finish is the advice that completes the removal of the nodes in leaving. Both are nil while the cluster may need these nodes.
 	leaving []string
 	finish  []cluster.Remedy
@@ -239,6 +241,7 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	active, rebuild := settings.NamesOf(in.Members.Active()), in.AutoFailover.Status().Rebuild
 	p.imminent = rebuild != nil && rebuild.Obstacle == ""
 	for _, r := range returns {
+		p.halfBack = p.halfBack || r.Manual && slices.Contains(active, r.Node)
 		if !r.Manual {
 			if p.awaited = append(p.awaited, r.Node); r.At.IsZero() {
 				p.unhealthy = append(p.unhealthy, r.Node)
@@ -267,6 +270,14 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	}
 	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, buckets))
 	return p
+}
+
+// remaining returns the advice for work that is left when no copies are missing.
+func (p plans) remaining() []cluster.Remedy {
+	if p.finish == nil && p.halfBack {
+		return remedies(advice.Healed(nil))
+	}
+	return p.finish
 }
 
 // reconcile replaces or drops the advice that would cancel the plans.

@@ -106,7 +106,7 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			return err == nil && unsafe == nil && !slices.ContainsFunc(docs, awaits)
 		})
 		if len(status.Advice) == 0 && !held {
-			status.Advice = plans.finish
+			status.Advice = plans.remaining()
 		}
 	}
 	status.Advice = in.offerRebuild(ctx, docs, plans.reconcile(status.Advice))
