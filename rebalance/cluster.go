@@ -43,6 +43,9 @@ import (
 //
 // No method keeps a slice or map that it is given, and the caller may change those that it gets, except in errors. Once the cluster is closed or has
 // stopped by itself, methods change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no error still answer.
+//
+// If a write to the store fails or its context ends, the manager undoes that write before it stores
+// anything else. The next manager can only find it if this one stops before the store allows that.
 type Cluster struct {
 	root  *actors.PID
 	calls *calls
@@ -58,7 +61,7 @@ type Cluster struct {
 	limits *Limits
 	log    *slog.Logger
 	system *actors.System
-	store  store.Store
+	store  catalog.SettlingStore
 	// actorSystem is nil until the cluster shares a Proto.Actor system with the program.
 	actorSystem atomic.Pointer[actor.ActorSystem]
 
@@ -117,6 +120,7 @@ func Open(ctx context.Context, config Config) (*Cluster, error) {
 		own = store.NewMemory()
 		config.Store = own
 	}
+	config.Store = catalog.Settling(config.Store)
 	documents, err := openStore(ctx, &config)
 	if err != nil {
 		return nil, errors.Join(err, (&Cluster{own: own}).closeStore())
@@ -247,6 +251,7 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	}
 	c.root = root
 	c.leadership.SetRoot(root)
+	c.whileRunning(ctx, c.store.KeepSettling)
 	if leased, ok := c.store.(store.Leased); ok {
 		c.leadership.PendingWrites.Go(func() {
 			select {
@@ -257,6 +262,16 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 		})
 	}
 	return c, nil
+}
+
+// whileRunning runs work in the background, and ends its context when the cluster stops.
+func (c *Cluster) whileRunning(ctx context.Context, work func(context.Context)) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	c.leadership.PendingWrites.Go(func() { work(ctx) })
+	c.leadership.PendingWrites.Go(func() {
+		defer cancel()
+		<-c.root.Done()
+	})
 }
 
 // registerMetrics registers the metrics.
@@ -310,6 +325,7 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 //
 // Calls that are under way fail with [ErrClosed]. A second Close only waits for anything that is still running.
 func (c *Cluster) Close(ctx context.Context) error {
+	running := !c.closed()
 	c.calls.cancel()
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if !c.root.Alive() {
@@ -320,6 +336,13 @@ func (c *Cluster) Close(ctx context.Context) error {
 	err = errors.Join(err, c.system.Close(ctx), c.calls.wait(ctx))
 	c.control.Close()
 	c.leadership.PendingWrites.Wait()
+	if running && c.Err() == nil { // otherwise the store may have another manager by now
+		ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+		defer cancel()
+		if err := c.store.Settle(ctx); err != nil {
+			c.log.With("part", "store").Warn("write_not_undone", "err", err)
+		}
+	}
 	return errors.Join(err, c.closeStore())
 }
 

@@ -171,7 +171,7 @@ func (c *Cluster) SetRestoring(ctx context.Context, mark cluster.Restoring) erro
 		}
 	}
 	mark.Buckets = slices.Clone(mark.Buckets)
-	return c.do(ctx, func(ctx context.Context) error {
+	return c.change(ctx, func(ctx context.Context) error {
 		return c.members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 			doc.Restoring, doc.RestoreBegan = mark, time.Now().UTC()
 			return nil

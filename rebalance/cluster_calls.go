@@ -89,6 +89,17 @@ func (c *Cluster) do(ctx context.Context, call func(context.Context) error) erro
 	return c.closedError(call(ctx))
 }
 
+// change is [Cluster.do] for a call that may find that it has nothing to store. That must be true of
+// the store too, so failed writes are settled first.
+func (c *Cluster) change(ctx context.Context, call func(context.Context) error) error {
+	return c.do(ctx, func(ctx context.Context) error {
+		if err := c.store.Settle(ctx); err != nil {
+			return err
+		}
+		return call(ctx)
+	})
+}
+
 // ask is [Cluster.do] for a call with a result. It returns a copy of the result.
 func ask[T any](ctx context.Context, c *Cluster, call func(context.Context) (T, error)) (result T, err error) {
 	err = c.do(ctx, func(ctx context.Context) (err error) {

@@ -28,7 +28,7 @@ func (c *Cluster) Members(ctx context.Context) ([]Member, error) {
 // A node keeps any standalone buckets that it has served without a manager. If the cluster has a bucket of the same name and
 // both have documents, the node is refused with a *[SeparateBucketsError].
 func (c *Cluster) AddNode(ctx context.Context, node Node) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
+	return c.change(ctx, func(ctx context.Context) error { return c.control.AddNode(ctx, node) })
 }
 
 // RemoveNode removes a node from the cluster and deletes nothing on it. It fails with a *[NodeInUseError] while a bucket
@@ -38,7 +38,7 @@ func (c *Cluster) AddNode(ctx context.Context, node Node) error {
 // A node that is also in [Config.Nodes] comes back with the next [Open], unless [Config].KeepRemoved is set. If one KV engine is
 // a member under several names, all but one of the names can be removed; its data stays under the remaining name.
 func (c *Cluster) RemoveNode(ctx context.Context, name string) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
+	return c.change(ctx, func(ctx context.Context) error { return c.control.RemoveNode(ctx, name) })
 }
 
 // AddBackOption is an option of [Cluster.AddBack].
@@ -61,7 +61,7 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 			option(member)
 		}
 	}
-	return c.do(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
+	return c.change(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })
 }
 
 // Failover removes nodes from all maps at once, whether they are up or down. For each vbucket that loses its active, the surviving copy with all the
@@ -106,7 +106,7 @@ func (c *Cluster) GracefulFailover(ctx context.Context, nodes []string) (*Run, e
 // Without such a conflict the error is a *[NoConflictError], and nothing changes. Like [Cluster.RemoveNode], Promote fails while another
 // operation is running. If the vbucket has an active and you want a diverged copy instead, use [Cluster.PromoteKept].
 func (c *Cluster) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
+	return c.change(ctx, func(ctx context.Context) error { return c.control.Promote(ctx, bucket, vb, node) })
 }
 
 // PromoteKept makes diverged copies active, and returns them. The janitor keeps such copies because they have changes that their actives lack. Use
@@ -140,13 +140,13 @@ func (c *Cluster) EditNode(ctx context.Context, name string, edit NodeEdit) erro
 // EditNodes is [Cluster.EditNode] for several nodes at once, by name: either all are changed, or none. This lets nodes swap addresses; the manager
 // then tells their engines apart by the vbucket copies that each one holds.
 func (c *Cluster) EditNodes(ctx context.Context, edits map[string]NodeEdit) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
+	return c.change(ctx, func(ctx context.Context) error { return c.control.EditNodes(ctx, deep.Copy(edits)) })
 }
 
 // SetAutoFailover changes the automatic failover settings; zero fields keep their value. Every node must have an agent. The settings survive
 // a restart of the manager, and apply until [Config].AutoFailover changes.
 func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.autoFailover.Set(ctx, deep.Copy(s)) })
+	return c.change(ctx, func(ctx context.Context) error { return c.autoFailover.Set(ctx, deep.Copy(s)) })
 }
 
 // AutoFailover returns the state of automatic failover. It has the settings, and says whether the nodes that are currently down will be failed over
@@ -159,13 +159,13 @@ func (c *Cluster) AutoFailover() AutoFailover {
 
 // ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A complete rebalance of all buckets does that too.
 func (c *Cluster) ResetAutoFailover(ctx context.Context) error {
-	return c.do(ctx, c.autoFailover.Reset)
+	return c.change(ctx, c.autoFailover.Reset)
 }
 
 // CancelRebuild cancels the pending rebuild of replicas after an automatic failover; the replicas stay missing until the next rebalance. A rebuild
 // that is already running is an ordinary rebalance: stop it with [Run.Stop].
 func (c *Cluster) CancelRebuild(ctx context.Context) error {
-	return c.do(ctx, c.autoFailover.CancelRebuild)
+	return c.change(ctx, c.autoFailover.CancelRebuild)
 }
 
 // Incidents returns the last ten automatic failovers and refusals, newest first.

@@ -65,7 +65,7 @@ func (c *Cluster) CancelRetry(ctx context.Context) error {
 // KeepThrottle is like [Cluster.SetThrottle], but the throttle survives a restart of the manager. The throttle applies until the one in the
 // configuration changes. KeepThrottle writes to the store, so a program that adjusts the throttle often should use SetThrottle.
 func (c *Cluster) KeepThrottle(ctx context.Context, throttle Throttle) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.KeepThrottle(ctx, throttle) })
+	return c.change(ctx, func(ctx context.Context) error { return c.control.KeepThrottle(ctx, throttle) })
 }
 
 // CurrentRun returns the handle on the current rebalance, or nil.
@@ -125,7 +125,7 @@ func (c *Cluster) StartMaintenance(ctx context.Context, length time.Duration, re
 
 // EndMaintenance ends the maintenance window early. It is not an error if no window is open.
 func (c *Cluster) EndMaintenance(ctx context.Context) error {
-	return c.do(ctx, func(ctx context.Context) error {
+	return c.change(ctx, func(ctx context.Context) error {
 		if !c.maintenance.On() {
 			return nil
 		}
@@ -137,6 +137,9 @@ func (c *Cluster) setMaintenance(ctx context.Context, next Maintenance) error {
 	if err := c.maintenance.Save(ctx, next); err != nil {
 		return err
 	}
+	// The window is stored, so the orchestrator has to learn of it even if the caller has given up.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.limits.Query)
+	defer cancel()
 	return c.control.MaintenanceChanged(ctx)
 }
 

@@ -15,21 +15,21 @@ func (c *Cluster) Users() cluster.Users { return deep.Copy(c.users.Users()) }
 // Like [Cluster.EditUser] and [Cluster.RemoveUser], AddUser stores the change and then waits a few seconds at most for the nodes. Nodes that it does
 // not reach are listed by [Cluster.Users], and get the change as soon as possible. A restarted engine gets the change before it serves clients.
 func (c *Cluster) AddUser(ctx context.Context, user cluster.NewUser) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.users.Add(ctx, deep.Copy(user)) })
+	return c.change(ctx, func(ctx context.Context) error { return c.users.Add(ctx, deep.Copy(user)) })
 }
 
 // EditUser changes the roles or passwords of a user. New roles also apply to open connections. A new password only applies to new connections.
 func (c *Cluster) EditUser(ctx context.Context, name string, edit cluster.UserEdit) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.users.Edit(ctx, name, deep.Copy(edit)) })
+	return c.change(ctx, func(ctx context.Context) error { return c.users.Edit(ctx, name, deep.Copy(edit)) })
 }
 
 // RemoveUser deletes an account. Engines keep the user's connections open and refuse their requests, until the name is given to a new user.
 func (c *Cluster) RemoveUser(ctx context.Context, name string) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
+	return c.change(ctx, func(ctx context.Context) error { return c.users.Remove(ctx, name) })
 }
 
 // RestoreUsers adds the accounts of a backup with their old passwords. It replaces users of the same names, and keeps all others. Otherwise it is like
 // [Cluster.AddUser].
 func (c *Cluster) RestoreUsers(ctx context.Context, saved cluster.SavedUsers) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.users.Restore(ctx, deep.Copy(saved)) })
+	return c.change(ctx, func(ctx context.Context) error { return c.users.Restore(ctx, deep.Copy(saved)) })
 }

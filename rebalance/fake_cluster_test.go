@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
@@ -73,13 +74,13 @@ func (fc *fakeCluster) openWith(nodes int, bucket BucketConfig) {
 
 // open manages the first nodes.
 func (fc *fakeCluster) open(nodes int) {
-	config := Config{Store: fc.store, JanitorInterval: 24 * time.Hour, Limits: fc.limits}
+	config := Config{Store: catalog.Settling(fc.store), JanitorInterval: 24 * time.Hour, Limits: fc.limits}
 	for n := range nodes {
 		config.Nodes = append(config.Nodes, fakeNodeNamed(n))
 	}
 	config, err := settings.Check(config)
 	require.NoError(fc.t, err)
-	buckets, err := store.NewBuckets(fc.t.Context(), fc.store)
+	buckets, err := store.NewBuckets(fc.t.Context(), config.Store)
 	require.NoError(fc.t, err)
 	cluster := newCluster(config, buckets, fc.world.network)
 	cluster.control.Resumes = func() bool { return fc.resumes }
@@ -90,9 +91,9 @@ func (fc *fakeCluster) open(nodes int) {
 // reopen opens the cluster again on its store, with these nodes in the configuration.
 func (fc *fakeCluster) reopen(nodes ...Node) error {
 	fc.close()
-	config, err := settings.Check(Config{Store: fc.store, Nodes: nodes, JanitorInterval: 24 * time.Hour, Retry: fc.retry})
+	config, err := settings.Check(Config{Store: catalog.Settling(fc.store), Nodes: nodes, JanitorInterval: 24 * time.Hour, Retry: fc.retry})
 	require.NoError(fc.t, err)
-	buckets, err := store.NewBuckets(fc.t.Context(), fc.store)
+	buckets, err := store.NewBuckets(fc.t.Context(), config.Store)
 	require.NoError(fc.t, err)
 	cluster, err := newCluster(config, buckets, fc.world.network).start(fc.t.Context())
 	if err == nil {

@@ -13,6 +13,7 @@ type Disk interface {
 	// other method.
 	Load() (entries []Entry, revision uint64, err error)
 	// Commit applies the changes atomically. Once it has returned nil, they survive any crash.
+	// If it fails but may have applied them, all later commits must fail too.
 	Commit(changes []Change) error
 	// Close releases the disk, so that others can open it.
 	Close() error

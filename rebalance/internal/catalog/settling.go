@@ -1,0 +1,392 @@
+package catalog
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// A store may apply a write although the call fails, for example because its context ends during the
+// commit. The manager's parts take an error to mean that nothing was written, and this file makes
+// that true:
+//
+//   - Reads don't see a write unless it has succeeded. They never wait for one.
+//   - A write with an unknown outcome is settled before any other is sent. The old value is written
+//     again, conditionally, which either undoes the write or makes it conflict if it arrives later.
+//   - That is impossible if the key had no value, or if the store is full. A conditional write that
+//     can't succeed then waits for the store's earlier writes, and the key is checked regularly.
+//
+// Repeating the write instead would carry out a command long after it was reported as failed.
+//
+// A manager that dies in between leaves either value, as it does if it dies during the write.
+
+// SettlingStore is a store whose failed writes have no effect. Its watches may still report them, so
+// read the key after each change.
+type SettlingStore interface {
+	store.Store
+	// Settle settles all writes with an unknown outcome.
+	Settle(ctx context.Context) error
+	// KeepSettling calls Settle whenever that is needed, until ctx ends.
+	KeepSettling(ctx context.Context)
+	// Unwrap returns the underlying store.
+	Unwrap() store.Store
+}
+
+const (
+	settleInterval = time.Second
+	// lateWriteLimit is how long a key that has no value is checked after a failed write.
+	lateWriteLimit = 5 * time.Minute
+	// maxFailedValues bounds the values that are remembered for a key whose writes keep failing.
+	maxFailedValues = 8
+)
+
+// counters must never decrease, and skipping a number does no harm, so their writes aren't undone.
+var counters = []string{"epoch", "term", "schema"}
+
+// Settling wraps a store, unless it is wrapped already. The result is a [store.Leased] if s is.
+func Settling(s store.Store) SettlingStore {
+	if wrapped, ok := s.(SettlingStore); ok {
+		return wrapped
+	}
+	wrapped := &settlingStore{Store: s, wake: make(chan struct{}, 1), running: map[string]attempt{}, failed: map[string]attempt{}}
+	if leased, ok := s.(store.Leased); ok {
+		return leasedSettlingStore{wrapped, leased}
+	}
+	return wrapped
+}
+
+type lease interface {
+	Until() time.Time
+	Lost() <-chan struct{}
+	Err() error
+}
+
+type leasedSettlingStore struct {
+	*settlingStore
+	lease
+}
+
+type settlingStore struct {
+	store.Store
+	wake chan struct{}
+	// undone counts settled writes. A read that overlaps a change of it may have seen such a write.
+	undone atomic.Uint64
+
+	// locks has the keys that are being written or settled.
+	locks enginecmd.KeyedLock
+
+	mu sync.Mutex
+	// Only the holder of a key's lock changes its entries in running and failed.
+	running, failed map[string]attempt
+}
+
+// attempt describes writes to one key that haven't succeeded. Throughout this file, a missing entry
+// has a nil value and revision 0.
+type attempt struct {
+	before store.Entry
+	// values may replace before. There are none once the writes are settled.
+	values [][]byte
+	// restored is the revision that settling has given to the old value.
+	restored uint64
+	// flushed is when the store was found to have dealt with the writes; zero until then.
+	flushed time.Time
+}
+
+func (a attempt) hasWritten(e store.Entry) bool {
+	return slices.ContainsFunc(a.values, func(value []byte) bool { return isSameValue(value, e.Value) })
+}
+
+func isSameValue(a, b []byte) bool { return (a == nil) == (b == nil) && bytes.Equal(a, b) }
+
+// isRefusal reports whether a failed write needs no settling. After a FileError, the stores in a file
+// and in etcd have either written nothing, or accept no more writes.
+func isRefusal(err error) bool {
+	return isMismatch(err) || errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrClosed) || errors.As(err, new(*store.FileError))
+}
+
+func isMismatch(err error) bool {
+	return errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrNotFound)
+}
+
+func (s *settlingStore) Unwrap() store.Store { return s.Store }
+
+func (s *settlingStore) Get(ctx context.Context, key string) ([]byte, uint64, error) {
+	for {
+		undone := s.undone.Load()
+		found, err := s.get(ctx, key)
+		if err != nil {
+			return nil, 0, err
+		}
+		s.mu.Lock()
+		found = s.visible(found)
+		s.mu.Unlock()
+		switch {
+		case s.undone.Load() != undone:
+		case found.Revision == 0:
+			return nil, 0, store.ErrNotFound
+		default:
+			return found.Value, found.Revision, nil
+		}
+	}
+}
+
+func (s *settlingStore) List(ctx context.Context, prefix string) ([]store.Entry, error) {
+	for {
+		undone := s.undone.Load()
+		entries, err := s.Store.List(ctx, prefix)
+		if err != nil {
+			return nil, err
+		}
+		if entries = s.allVisible(prefix, entries); s.undone.Load() == undone {
+			return entries, nil
+		}
+	}
+}
+
+// visible returns an entry as it was before any write that hasn't succeeded. The caller holds s.mu.
+func (s *settlingStore) visible(e store.Entry) store.Entry {
+	for _, a := range []attempt{s.running[e.Key], s.failed[e.Key]} {
+		if a.hasWritten(e) {
+			return store.Entry{Key: e.Key, Value: bytes.Clone(a.before.Value), Revision: a.before.Revision}
+		}
+	}
+	return e
+}
+
+func (s *settlingStore) allVisible(prefix string, entries []store.Entry) []store.Entry {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, key := range slices.AppendSeq(slices.Collect(maps.Keys(s.running)), maps.Keys(s.failed)) {
+		if !strings.HasPrefix(key, prefix) {
+			continue
+		}
+		i, found := slices.BinarySearchFunc(entries, key, func(e store.Entry, key string) int { return strings.Compare(e.Key, key) })
+		if !found {
+			entries = slices.Insert(entries, i, store.Entry{Key: key})
+		}
+		entries[i] = s.visible(entries[i])
+	}
+	return slices.DeleteFunc(entries, func(e store.Entry) bool { return e.Revision == 0 })
+}
+
+// Watch holds each change back until its write has returned, because reads don't see it earlier.
+func (s *settlingStore) Watch(ctx context.Context, prefix string) (<-chan store.Change, error) {
+	changes, err := s.Store.Watch(ctx, prefix)
+	if err != nil {
+		return nil, err
+	}
+	out := make(chan store.Change)
+	go func() {
+		defer close(out)
+		for change := range changes {
+			unlock, err := s.lock(ctx, change.Key)
+			if err != nil {
+				return
+			}
+			unlock()
+			select {
+			case out <- change:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return out, nil
+}
+
+func (s *settlingStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+	if value == nil {
+		value = []byte{}
+	}
+	return s.write(ctx, key, value, expected)
+}
+
+func (s *settlingStore) Delete(ctx context.Context, key string, expected uint64) error {
+	_, err := s.write(ctx, key, nil, expected)
+	return err
+}
+
+func (s *settlingStore) write(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+	if err := s.Settle(ctx); err != nil {
+		return 0, err
+	}
+	if slices.Contains(counters, key) {
+		return s.put(ctx, key, value, expected)
+	}
+	unlock, err := s.lock(ctx, key)
+	if err != nil {
+		return 0, err
+	}
+	defer unlock()
+	if err := s.settleKey(ctx, key); err != nil { // the previous holder of the lock may have failed
+		return 0, err
+	}
+	earlier := s.failure(key)
+	if earlier.restored != 0 && expected == earlier.before.Revision {
+		expected = earlier.restored // the value is still the one that the caller has read
+	}
+	before, err := s.get(ctx, key)
+	if err != nil {
+		return 0, err
+	}
+	if before.Revision != expected {
+		return 0, &store.ConflictError{Key: key, Expected: expected, Found: before.Revision}
+	}
+	s.mu.Lock()
+	s.running[key] = attempt{before: before, values: [][]byte{value}}
+	s.mu.Unlock()
+
+	revision, err := s.put(ctx, key, value, expected)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.running, key)
+	if err == nil {
+		delete(s.failed, key)
+	} else if !isRefusal(err) {
+		values := slices.Concat([][]byte{bytes.Clone(value)}, earlier.values[:min(len(earlier.values), maxFailedValues-1)])
+		s.failed[key] = attempt{before: before, values: values}
+		select {
+		case s.wake <- struct{}{}:
+		default:
+		}
+	}
+	return revision, err
+}
+
+func (s *settlingStore) KeepSettling(ctx context.Context) {
+	for {
+		select {
+		case <-s.wake:
+		case <-ctx.Done():
+			return
+		}
+		for {
+			limited, cancel := context.WithTimeout(ctx, RecordLimit)
+			_ = s.Settle(limited) // the next write tries again, and reports the error
+			cancel()
+			if len(s.unsettled()) == 0 || !timing.Sleep(ctx, settleInterval) {
+				break
+			}
+		}
+	}
+}
+
+func (s *settlingStore) Settle(ctx context.Context) error {
+	for _, key := range s.unsettled() {
+		unlock, err := s.lock(ctx, key)
+		if err == nil {
+			err = s.settleKey(ctx, key)
+			unlock()
+		}
+		if err != nil {
+			return fmt.Errorf("undoing a failed write of %q to the store: %w", key, err)
+		}
+	}
+	return nil
+}
+
+// settleKey settles the failed writes to a key, whose lock the caller holds.
+func (s *settlingStore) settleKey(ctx context.Context, key string) error {
+	a := s.failure(key)
+	if len(a.values) == 0 {
+		return nil
+	}
+	for {
+		found, err := s.get(ctx, key)
+		if err != nil {
+			return err
+		}
+		changed := found.Revision != a.before.Revision
+		switch {
+		case changed && isSameValue(found.Value, a.before.Value): // only the answer was lost last time
+			s.finish(a, found.Revision)
+			return nil
+		case changed && !a.hasWritten(found): // another program's write has won
+			s.finish(a, 0)
+			return nil
+		case changed || found.Revision != 0:
+			revision, err := s.put(ctx, key, a.before.Value, found.Revision)
+			if isMismatch(err) {
+				continue
+			}
+			if err == nil {
+				s.finish(a, revision)
+			}
+			if err == nil || changed || ctx.Err() != nil {
+				return err
+			}
+		case !a.flushed.IsZero() && time.Since(a.flushed) > lateWriteLimit:
+			s.finish(a, 0)
+		}
+		if !a.flushed.IsZero() {
+			return nil
+		}
+		if err := s.Store.Delete(ctx, key, math.MaxInt64); err != nil && !isMismatch(err) {
+			return err
+		}
+		a.flushed = time.Now()
+		s.mu.Lock()
+		s.failed[key] = a
+		s.mu.Unlock()
+	}
+}
+
+// finish records that writes are settled. restored is the old value's new revision, if it has one.
+func (s *settlingStore) finish(a attempt, restored uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.undone.Add(1)
+	delete(s.failed, a.before.Key)
+	if restored != 0 {
+		s.failed[a.before.Key] = attempt{before: store.Entry{Revision: a.before.Revision}, restored: restored}
+	}
+}
+
+func (s *settlingStore) failure(key string) attempt {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.failed[key]
+}
+
+func (s *settlingStore) unsettled() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.failed)), func(key string) bool { return len(s.failed[key].values) == 0 })
+}
+
+func (s *settlingStore) lock(ctx context.Context, key string) (unlock func(), err error) {
+	return s.locks.Take(ctx, key, "")
+}
+
+// get reads from the underlying store.
+func (s *settlingStore) get(ctx context.Context, key string) (store.Entry, error) {
+	value, revision, err := s.Store.Get(ctx, key)
+	if err != nil {
+		return store.Entry{Key: key}, IgnoreNotFound(err)
+	}
+	if value == nil {
+		value = []byte{}
+	}
+	return store.Entry{Key: key, Value: value, Revision: revision}, nil
+}
+
+// put writes to the underlying store. A nil value deletes the key.
+func (s *settlingStore) put(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+	if value == nil {
+		return 0, s.Store.Delete(ctx, key, expected)
+	}
+	return s.Store.CompareAndSet(ctx, key, value, expected)
+}

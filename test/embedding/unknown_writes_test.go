@@ -1,0 +1,87 @@
+package embedding
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// interruptingDisk ends a context during a commit, which succeeds a second later.
+type interruptingDisk struct {
+	key    string
+	cancel atomic.Pointer[context.CancelFunc]
+}
+
+func (*interruptingDisk) Load() ([]store.Entry, uint64, error) { return nil, 0, nil }
+func (*interruptingDisk) Close() error                         { return nil }
+
+func (d *interruptingDisk) Commit(changes []store.Change) error {
+	for _, change := range changes {
+		if cancel := d.cancel.Load(); cancel != nil && change.Key == d.key {
+			d.cancel.Store(nil)
+			(*cancel)()
+			<-time.After(time.Second)
+		}
+	}
+	return nil
+}
+
+// interruptCommits replaces the store. The result makes contexts that end during the next write of key.
+func (s *site) interruptCommits(key string) func() context.Context {
+	disk := &interruptingDisk{key: key}
+	kept, err := store.New(disk)
+	require.NoError(s.t, err)
+	s.t.Cleanup(func() { assert.NoError(s.t, kept.Close()) })
+	s.store = kept
+	return func() context.Context {
+		ctx, cancel := context.WithCancel(s.ctx)
+		disk.cancel.Store(&cancel)
+		return ctx
+	}
+}
+
+func TestAnAddNodeThatEndsDuringItsCommitAddsNothing(t *testing.T) {
+	onSite(t, false, func(t *testing.T, s *site) {
+		interrupted := s.interruptCommits("cluster")
+		c, node := s.cluster("n0", "n1"), s.startNew("n2")[0]
+		require.ErrorIs(t, c.AddNode(interrupted(), node), context.Canceled)
+		actortest.Elapse(2 * time.Second)
+		status, err := c.Status(s.ctx)
+		require.NoError(t, err)
+		assert.Len(t, status.Members, 2)
+		assert.Len(t, status.Nodes, 2)
+		stored, _, err := s.store.Get(s.ctx, "cluster")
+		require.NoError(t, err)
+		assert.NotContains(t, string(stored), node.Addr)
+
+		require.NoError(t, c.AddNode(s.ctx, node))
+		assert.Len(t, c.Nodes(), 3)
+	})
+}
+
+func TestTheNextManagerFindsNoMaintenanceWindowThatFailedToStart(t *testing.T) {
+	for name, killed := range map[string]bool{"closed": false, "killed after EndMaintenance": true} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, false, func(t *testing.T, s *site) {
+				interrupted := s.interruptCommits("maintenance")
+				c, ctx := s.cluster("n0", "n1"), interrupted()
+				_, err := c.StartMaintenance(ctx, time.Hour, "")
+				require.ErrorIs(t, err, context.Canceled)
+				if killed {
+					require.NoError(t, c.EndMaintenance(s.ctx))
+					_ = c.Close(ctx) // it may or may not have had to wait
+				}
+				require.NoError(t, c.Close(s.ctx))
+				actortest.Elapse(2 * time.Second)
+				assert.Nil(t, s.open(s.config()).Maintenance())
+			})
+		})
+	}
+}
