@@ -252,6 +252,7 @@ func (c *Cluster) start(ctx context.Context) (*Cluster, error) {
 	c.root = root
 	c.leadership.SetRoot(root)
 	c.whileRunning(ctx, c.store.KeepSettling)
+	c.whileRunning(ctx, c.watchOwnWork)
 	if leased, ok := c.store.(store.Leased); ok {
 		c.leadership.PendingWrites.Go(func() {
 			select {
@@ -322,6 +323,9 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // Close stops managing the cluster: it ends a running rebalance and closes all connections, and with them the replications.
 // It returns when every process and goroutine has ended, or when ctx is done. The nodes stay as they are, and the next Open on the
 // same store continues from there. Close does not wait for subscribers of Proto.Actor's EventStream, so they may call it.
+//
+// A move that is interrupted during its takeover may leave its vbucket unavailable until the next
+// Open. If that won't follow soon, call [Run.Stop] on [Cluster.CurrentRun] first.
 //
 // Calls that are under way fail with [ErrClosed]. A second Close only waits for anything that is still running.
 func (c *Cluster) Close(ctx context.Context) error {
@@ -401,8 +405,9 @@ func (c *Cluster) AgentTrees(ctx context.Context) []supervisor.Node {
 	return c.router.Remote.Trees(ctx)
 }
 
-// Done is closed when the cluster is no longer managed: after [Cluster.Close], or because processes failed more often than their
-// supervisors allow. By then the replications have ended too, and the Cluster can no longer be used.
+// Done is closed when the cluster is no longer managed: after [Cluster.Close], because processes
+// failed more often than their supervisors allow, or because another manager leads or should lead (see
+// [store.Shared]). By then the replications have ended too, and the Cluster can no longer be used.
 func (c *Cluster) Done() <-chan struct{} { return c.root.Done() }
 
 // Err returns the error that stopped the manager. It is nil while the manager runs, and after [Cluster.Close].

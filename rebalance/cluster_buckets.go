@@ -24,9 +24,15 @@ import (
 // next rebalance builds the replicas. The number of vbuckets has to be the same, or the error is a *[BucketSizeError]. If there are
 // several such members, the error is a *[SeparateBucketsError].
 //
+// An ephemeral or Magma bucket is refused while a standby manager's release is too old for it.
 // [Cluster.BucketLimits] says what the new bucket can't do.
 func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
-	return c.do(ctx, func(ctx context.Context) error { return c.control.CreateBucket(ctx, deep.Copy(config)) })
+	return c.do(ctx, func(ctx context.Context) error {
+		if err := c.checkStandbys(ctx, config); err != nil {
+			return err
+		}
+		return c.control.CreateBucket(ctx, deep.Copy(config))
+	})
 }
 
 // EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing replicas and deletes

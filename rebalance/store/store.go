@@ -80,3 +80,23 @@ type Leased interface {
 	Lost() <-chan struct{}
 	Err() error
 }
+
+// Shared is a [Leased] store that knows which managers are waiting for it.
+//
+// Its manager steps down if it hangs for 10 s, or if a fit standby is waiting and no agent has been
+// reachable for 10 s (a minute if none ever was). The cluster then stops and closes the store, which
+// must release the lease.
+type Shared interface {
+	Leased
+	Standbys(ctx context.Context) ([]Standby, error)
+}
+
+// Standby is a manager that is waiting to become the leader.
+type Standby struct {
+	Name string `json:"name"`
+	URL  string `json:"url,omitempty"`
+	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
+	Unfit string `json:"unfit,omitempty"`
+	// BucketKinds is false if the standby's release is too old to open a store that has had an ephemeral or Magma bucket.
+	BucketKinds bool `json:"bucket_kinds,omitempty"`
+}

@@ -35,7 +35,7 @@ type Options struct {
 	// Waiting is called whenever the reason for waiting changes. A manager waits while another manager is the leader, or while etcd is unavailable.
 	Waiting func(Wait)
 	// Fitness returns an error if this manager is unfit to be the leader, and is called twice a second. An unfit standby lets other standbys become
-	// leader first. A standby appears in the leader's [Store.Standbys] only if Fitness is set.
+	// leader first. Nil means always fit. The leader's cluster calls it too.
 	Fitness func() error
 }
 
@@ -58,7 +58,8 @@ type Wait struct {
 type Store struct {
 	store.Store
 	*lease
-	prefix string
+	prefix  string
+	fitness func() error
 }
 
 // Close implements [store.Store]. It releases the lease, so another manager can become the leader at once.
@@ -112,6 +113,9 @@ func newWaiter(o Options, noWait bool) *waiter {
 	o.Prefix = strings.TrimSuffix(o.Prefix, "/") + "/"
 	o.Endpoints = slices.Clone(o.Endpoints)
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	if o.Fitness == nil {
+		o.Fitness = func() error { return nil }
+	}
 	return &waiter{Options: &o, dial: dial, noWait: noWait}
 }
 
@@ -131,10 +135,7 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 
 // try opens the store if nobody has it. It returns neither store nor error if we have to wait.
 func (w *waiter) try(ctx context.Context) (*Store, error) {
-	var unfit error
-	if w.Fitness != nil {
-		unfit = w.Fitness()
-	}
+	unfit := w.Fitness()
 	leader, err := w.elect(ctx, unfit != nil)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -163,10 +164,8 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		return nil, w.failed(fmt.Errorf("%w: %s", store.ErrInUse, leaderOf(leader).Name))
 	}
 	w.report(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
-	if w.Fitness != nil {
-		if err := w.announce(ctx, unfit); err != nil { // until this succeeds, the leader reports this standby as missing
-			w.Log.Debug("standby_not_announced", "err", err)
-		}
+	if err := w.announce(ctx, unfit); err != nil { // until this succeeds, the leader reports this standby as missing
+		w.Log.Debug("standby_not_announced", "err", err)
 	}
 	return nil, nil
 }
@@ -262,7 +261,7 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 		return nil, ctx.Err()
 	case err == nil:
 		w.Log.Info("leading", "name", w.Name)
-		return &Store{Store: s, lease: l, prefix: w.Prefix}, nil
+		return &Store{Store: s, lease: l, prefix: w.Prefix, fitness: w.Fitness}, nil
 	case l.Err() != nil && !w.noWait:
 		w.report(Wait{Err: err, Since: time.Now()})
 		return nil, nil

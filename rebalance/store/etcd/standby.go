@@ -8,17 +8,14 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Standby is a manager that is waiting to become the leader.
-type Standby struct {
-	Name string `json:"name"`
-	URL  string `json:"url,omitempty"`
-	// Unfit says why the standby could not act as leader. It is empty if the standby is fit.
-	Unfit string `json:"unfit,omitempty"`
-	// BucketKinds is false if the standby's release is too old to open a store that has had an ephemeral or Magma bucket.
-	BucketKinds bool `json:"bucket_kinds,omitempty"`
-}
+type Standby = store.Standby
+
+var _ store.Shared = (*Store)(nil)
 
 const (
 	// maxStandbys bounds the answer of [Store.Standbys].
@@ -27,8 +24,8 @@ const (
 	unfitDelay = 3 * time.Second
 )
 
-// Standbys lists the managers that are waiting for this store and have set [Options.Fitness]. A standby that has died stays in the list for
-// another 5 s.
+// Standbys lists the managers that are waiting for this store. A standby that has died stays in the
+// list for another 5 s.
 func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 	err = withTimeout(ctx, func(ctx context.Context) error {
 		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)
@@ -42,6 +39,10 @@ func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 	})
 	return all, err
 }
+
+// Fitness returns the result of [Options.Fitness], or nil if that isn't set. An unfit leader that has
+// never reached an agent steps down sooner.
+func (s *Store) Fitness() error { return s.fitness() }
 
 // announcement is a standby's key in etcd.
 type announcement struct {

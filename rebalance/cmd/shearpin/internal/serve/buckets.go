@@ -16,7 +16,6 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 	"github.com/shearpin/shearpin/rebalance/store"
-	"github.com/shearpin/shearpin/rebalance/store/etcd"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
@@ -36,9 +35,6 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 		Name: b.Name, VBuckets: b.VBuckets, Replicas: *b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
 		Kind: b.Kind,
 	}
-	if err := m.checkStandbys(ctx, bucket); err != nil {
-		return client.NewBucket{}, err
-	}
 	err := m.cluster.CreateBucket(ctx, bucket)
 	if errors.Is(err, store.ErrConflict) {
 		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}
@@ -54,24 +50,6 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 func checkQuota(bytes int64) error {
 	if bytes > 0 && bytes < config.MinQuota {
 		return &web.FieldError{Field: "quota_bytes", Value: bytes, Why: "is too small for a bucket: it needs 1 MiB or more"}
-	}
-	return nil
-}
-
-// checkStandbys refuses an ephemeral bucket while a standby is so old that it could no longer open the store, and so could never take over.
-func (m *Manager) checkStandbys(ctx context.Context, bucket rebalance.BucketConfig) error {
-	etcdStore, shared := m.store.(*etcd.Store)
-	if !shared || bucket.Kind != rebalance.Ephemeral {
-		return nil
-	}
-	standbys, err := etcdStore.Standbys(ctx)
-	if err != nil {
-		return fmt.Errorf("listing the standbys: %w", err)
-	}
-	for _, s := range standbys {
-		if !s.BucketKinds {
-			return fmt.Errorf("%w: bucket %q can't be ephemeral until Shearpin is upgraded on the standby %s", rebalance.ErrInvalidSetting, bucket.Name, s.Name)
-		}
 	}
 	return nil
 }

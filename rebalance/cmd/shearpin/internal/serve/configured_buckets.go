@@ -127,7 +127,7 @@ var errMaintenance = errors.New("there is a maintenance")
 
 // createConfigured creates a configured bucket. Reasons against creating it don't count if the bucket exists already.
 func (m *Manager) createConfigured(ctx context.Context, bucket rebalance.BucketConfig) error {
-	obstacle := cmp.Or(checkQuota(bucket.QuotaBytes), m.checkStandbys(ctx, bucket))
+	obstacle := checkQuota(bucket.QuotaBytes)
 	if m.cluster.Maintenance() != nil {
 		obstacle = errMaintenance
 	}

@@ -21,12 +21,8 @@ import (
 // With etcd there are several managers, and the one that holds the store leads. The others are standbys, which answer probes and refuse commands. A former
 // leader never becomes a standby again: it exits, so that none of its state is left over.
 
-const (
-	// stepDownTimeout is how long a manager may take to exit after it has lost its store or stopped working. Another manager should be leading by then.
-	stepDownTimeout = time.Second
-	// openFailureDelay is how long a leader that cannot open the cluster keeps its lease, so that the managers don't fail in quick succession.
-	openFailureDelay = 10 * time.Second
-)
+// openFailureDelay is how long a leader that cannot open the cluster keeps its lease, so that the managers don't fail in quick succession.
+const openFailureDelay = 10 * time.Second
 
 // startStandby answers on the control API at once, and opens the cluster as soon as this manager leads.
 func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
@@ -123,11 +119,6 @@ func (m *Manager) openLeased(ctx context.Context, etcdStore *etcd.Store, self cl
 	m.manage(ctx, buckets)
 	m.background.Go(func() { m.watchManagers(etcdStore) })
 	m.background.Go(func() { m.watchLostMachines(etcdStore) })
-	m.background.Go(func() {
-		if err := (watchdog{m.cluster.State, m.cluster.NodeStatuses, m.fitness, m.hasFitStandby}).watch(m.life); err != nil {
-			m.stepDown(err)
-		}
-	})
 	return nil
 }
 
@@ -146,7 +137,7 @@ func (m *Manager) stepDown(why error) {
 // TimeToClose returns how long Close may take: the usual time, or less if this manager is stepping down.
 func (m *Manager) TimeToClose(usual time.Duration) time.Duration {
 	if m.steppingDown.Load() {
-		return stepDownTimeout
+		return nodes.StepDownTimeout
 	}
 	return usual
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/page"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
@@ -172,6 +173,10 @@ func (m *Manager) Addr() string { return m.addr }
 func (m *Manager) watchCluster() {
 	select {
 	case <-m.cluster.Done():
+		if err := m.cluster.Err(); errors.Is(err, nodes.ErrSteppingDown) {
+			m.stepDown(err)
+			return
+		}
 		m.fail(fmt.Errorf("the manager stopped because its top-level supervisor exited: %w", m.cluster.Err()))
 	case <-m.closing:
 	}

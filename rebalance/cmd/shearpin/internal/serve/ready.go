@@ -10,6 +10,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
@@ -38,14 +39,14 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	if err != nil {
 		return client.Readiness{}, &client.Problem{Code: client.CodeNotReady, Text: err.Error(), Cause: rebalance.Causes(err)}
 	}
-	nodes := active(members, m.cluster.NodeStatuses())
-	if lockedOut(nodes) {
-		return client.Readiness{}, unready("no node accepts the manager's connection", down(nodes))
+	statuses := active(members, m.cluster.NodeStatuses())
+	if lockedOut(statuses) {
+		return client.Readiness{}, unready("no node accepts the manager's connection", down(statuses))
 	}
-	if m.config.Etcd != nil && !reachesAgent(nodes) && m.fitness() != nil {
+	if m.config.Etcd != nil && !nodes.ReachesAgent(statuses) && m.fitness() != nil {
 		return client.Readiness{}, unready("this manager is not fit to lead, and cannot reach any agent", nil)
 	}
-	return client.Readiness{Status: "ready", Missing: down(nodes)}, nil
+	return client.Readiness{Status: "ready", Missing: down(statuses)}, nil
 }
 
 func unready(text string, missing []string) error {

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/recovery"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
@@ -121,15 +122,10 @@ func (m *Manager) watchLostMachines(etcdStore *etcd.Store) {
 }
 
 // allRefuse reports whether some agents answer, and all of those refuse this manager.
-func allRefuse(nodes []rebalance.NodeStatus) bool {
-	return !reachesAgent(nodes) && slices.ContainsFunc(nodes, func(n rebalance.NodeStatus) bool {
+func allRefuse(all []rebalance.NodeStatus) bool {
+	return !nodes.ReachesAgent(all) && slices.ContainsFunc(all, func(n rebalance.NodeStatus) bool {
 		return n.Agent != nil && n.Agent.State == rebalance.AgentRefused
 	})
-}
-
-// hasFitStandby reports whether a standby could lead instead of this manager.
-func (m *Manager) hasFitStandby() bool {
-	return slices.ContainsFunc(m.managers.Load().Standbys, func(s client.Manager) bool { return s.Unfit == "" })
 }
 
 // managerMetrics are 0 unless this manager leads, with its store in etcd.

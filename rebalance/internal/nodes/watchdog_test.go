@@ -1,4 +1,4 @@
-package serve
+package nodes
 
 import (
 	"context"
@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
-	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
 // A leader that hangs, or that reaches no agent any more, would keep its lease for ever.
@@ -31,7 +31,8 @@ func TestALeaderThatHangsOrReachesNoAgentStepsDown(t *testing.T) {
 		"unfit, with a standby":       {time.Hour, connected(0, 0), errNeverReached, idleTimeout, true, assert.AnError},
 		"a standby may do better":     {time.Hour, connected(0, 0), errNeverReached, firstContactTimeout, true, nil},
 		"it is away for a while":      {time.Hour, func(now time.Duration) bool { return now%(9*time.Second) == 0 }, nil, 2 * time.Minute, true, nil},
-		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second, false, nil},
+		"the network is gone":         {time.Hour, connected(5*time.Second, 20*time.Second), errCutOff, 29 * time.Second, true, nil},
+		"cut off, without a standby":  {time.Hour, connected(0, 20*time.Second), nil, 2 * time.Minute, false, nil},
 		"the orchestrator hangs":      {20 * time.Second, connected(0, time.Hour), errStuck, 30 * time.Second, false, nil},
 		"it hangs from the beginning": {0, connected(0, 0), errStuck, 10 * time.Second, false, nil},
 	} {
@@ -40,24 +41,24 @@ func TestALeaderThatHangsOrReachesNoAgentStepsDown(t *testing.T) {
 				began := time.Now()
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 				defer cancel()
-				err := watchdog{
-					fitStandby: func() bool { return c.standby },
-					fitness:    func() error { return c.unfit },
-					state: func(ctx context.Context) (rebalance.State, error) {
+				err := Watchdog{
+					HasFitStandby: func(context.Context) bool { return c.standby },
+					Fitness:       func() error { return c.unfit },
+					State: func(ctx context.Context) (cluster.State, error) {
 						if time.Since(began) >= c.hangs {
 							<-ctx.Done()
 							return "", context.Cause(ctx)
 						}
-						return rebalance.Idle, nil
+						return cluster.Idle, nil
 					},
-					nodes: func() []rebalance.NodeStatus {
-						state := rebalance.AgentConnecting
+					Nodes: func() []cluster.NodeStatus {
+						state := cluster.AgentConnecting
 						if c.reaches(time.Since(began)) {
-							state = rebalance.AgentConnected
+							state = cluster.AgentConnected
 						}
-						return []rebalance.NodeStatus{{Node: "n1", Agent: &rebalance.NodeAgent{State: state}}}
+						return []cluster.NodeStatus{{Node: "n1", Agent: &cluster.NodeAgent{State: state}}}
 					},
-				}.watch(ctx)
+				}.Watch(ctx)
 				require.ErrorIs(t, err, c.want)
 				assert.Equal(t, c.after, time.Since(began))
 			})

@@ -1,0 +1,72 @@
+package rebalance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// This file makes sure that a standby manager can take over when it is needed.
+
+// watchOwnWork stops a leader that can't do its work, and releases its lease.
+func (c *Cluster) watchOwnWork(ctx context.Context) {
+	shared, ok := c.store.Unwrap().(store.Shared)
+	if !ok {
+		return
+	}
+	watchdog := nodes.Watchdog{
+		State: c.State, Nodes: c.NodeStatuses, Fitness: func() error { return nil },
+		HasFitStandby: func(ctx context.Context) bool {
+			ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
+			defer cancel()
+			standbys, err := shared.Standbys(ctx)
+			return err == nil && slices.ContainsFunc(standbys, func(s store.Standby) bool { return s.Unfit == "" })
+		},
+	}
+	if own, ok := shared.(interface{ Fitness() error }); ok {
+		watchdog.Fitness = own.Fitness
+	}
+	why := watchdog.Watch(ctx)
+	if why == nil {
+		return
+	}
+	c.log.With("part", "store").Error("stepping_down", "err", why)
+	c.root.Exit(why)
+	timing.Sleep(ctx, nodes.StepDownTimeout) // ctx ends as soon as all processes have stopped
+	// An open store would keep renewing the lease, and then nobody would lead.
+	if err := shared.Close(); err != nil {
+		c.log.With("part", "store").Warn("store_not_closed", "err", err)
+	}
+}
+
+// checkStandbys refuses a new bucket after which a standby's release could no longer open the store.
+func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
+	needs := bucket.Backend
+	if bucket.Kind == Ephemeral {
+		needs = string(Ephemeral)
+	}
+	shared, ok := c.store.Unwrap().(store.Shared)
+	if !ok || needs == "" {
+		return nil
+	}
+	if _, err := c.buckets.Look(ctx, bucket.Name); !errors.Is(err, store.ErrNotFound) {
+		return err
+	}
+	standbys, err := shared.Standbys(ctx)
+	if err != nil {
+		return fmt.Errorf("listing the standbys: %w", err)
+	}
+	for _, s := range standbys {
+		if !s.BucketKinds {
+			return fmt.Errorf("%w: bucket %q can't be %s until Shearpin is upgraded on the standby %s",
+				ErrInvalidSetting, bucket.Name, needs, s.Name)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,93 @@
+package nodes
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
+)
+
+// Watchdog notices a leader that isn't doing its work. The lease doesn't prove that it is, because
+// renewals would continue while everything else hangs.
+type Watchdog struct {
+	State func(context.Context) (cluster.State, error)
+	Nodes func() []cluster.NodeStatus
+	// Fitness returns why this manager can't do a leader's work.
+	Fitness func() error
+	// HasFitStandby reports whether another manager could.
+	HasFitStandby func(context.Context) bool
+}
+
+const (
+	// idleTimeout is how long a leader may do nothing before it steps down.
+	idleTimeout = 10 * time.Second
+	// firstContactTimeout replaces idleTimeout for a leader that has never reached an agent, and knows
+	// of no fault of its own. The agents may all be down, and then leadership should not keep passing
+	// from one manager to the next.
+	firstContactTimeout = time.Minute
+	// StepDownTimeout is how long a manager may take to stop once another should lead.
+	StepDownTimeout = time.Second
+)
+
+// ErrSteppingDown is wrapped by every error of [Watchdog.Watch].
+var ErrSteppingDown = errors.New("stepping down")
+
+var (
+	errStuck = fmt.Errorf("the orchestrator has not answered for %v: %w so that another manager can take over",
+		idleTimeout, ErrSteppingDown)
+	errNeverReached = fmt.Errorf("this manager has not reached any agent since it became leader: %w so that a standby can take over",
+		ErrSteppingDown)
+	errCutOff = fmt.Errorf("this manager has not reached any agent for %v: %w so that another manager can take over",
+		idleTimeout, ErrSteppingDown)
+)
+
+// Watch returns why this manager must not lead any longer, or nil when ctx ends.
+func (w Watchdog) Watch(ctx context.Context) error {
+	record := workRecord{began: time.Now()}
+	for {
+		asked, cancel := context.WithTimeoutCause(ctx, idleTimeout, errStuck)
+		_, err := w.State(asked)
+		stuck := err != nil && errors.Is(context.Cause(asked), errStuck)
+		cancel()
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case stuck:
+			return errStuck
+		}
+		if err := record.judge(time.Now(), ReachesAgent(w.Nodes()), w.Fitness()); err != nil && w.HasFitStandby(ctx) {
+			return err
+		}
+		if !timing.Sleep(ctx, time.Second) {
+			return nil
+		}
+	}
+}
+
+// workRecord records when a manager began to lead, and when it last had a connection to an agent.
+type workRecord struct{ began, reached time.Time }
+
+// judge returns why a standby should take over now, or nil.
+func (r *workRecord) judge(now time.Time, reachesAgent bool, unfit error) error {
+	led := now.Sub(r.began)
+	switch {
+	case reachesAgent:
+		r.reached = now
+	case !r.reached.IsZero():
+		if now.Sub(r.reached) >= idleTimeout {
+			return errCutOff
+		}
+	case led >= firstContactTimeout || led >= idleTimeout && unfit != nil:
+		return errors.Join(errNeverReached, unfit)
+	}
+	return nil
+}
+
+// ReachesAgent reports whether the manager is connected to the agent of any node.
+func ReachesAgent(nodes []cluster.NodeStatus) bool {
+	return slices.ContainsFunc(nodes, func(n cluster.NodeStatus) bool { return n.Agent != nil && n.Agent.State == cluster.AgentConnected })
+}

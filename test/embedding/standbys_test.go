@@ -1,0 +1,83 @@
+package embedding
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// sharedStore has one standby, and a lease that lasts until the store is closed.
+type sharedStore struct {
+	store.Store
+	standby  atomic.Pointer[store.Standby]
+	released atomic.Bool
+}
+
+func (*sharedStore) Until() time.Time      { return time.Now().Add(4 * time.Second) }
+func (*sharedStore) Lost() <-chan struct{} { return nil }
+func (*sharedStore) Err() error            { return nil }
+
+func (s *sharedStore) Standbys(context.Context) ([]store.Standby, error) {
+	return []store.Standby{*s.standby.Load()}, nil
+}
+
+func (s *sharedStore) Close() error {
+	s.released.Store(true)
+	return nil
+}
+
+func (s *site) shareStore(standby store.Standby) *sharedStore {
+	shared := &sharedStore{Store: s.store}
+	shared.standby.Store(&standby)
+	s.store = shared
+	return shared
+}
+
+func TestALeaderThatIsCutOffStepsDownForAFitStandby(t *testing.T) {
+	onSite(t, true, func(t *testing.T, s *site) {
+		shared := s.shareStore(store.Standby{Name: "m2"})
+		leader := s.cluster("n0", "n1")
+		s.write(s.client("n0"), "before")
+		s.cut("manager", "n0", true)
+		actortest.Elapse(time.Minute)
+		require.NoError(t, leader.Err(), "it still reaches one agent")
+
+		shared.standby.Store(&store.Standby{Name: "m2", Unfit: "its certificate has expired"})
+		s.cut("manager", "n1", true)
+		actortest.Elapse(time.Minute)
+		require.NoError(t, leader.Err(), "no manager would do better")
+
+		shared.standby.Store(&store.Standby{Name: "m2"})
+		actortest.Elapse(3 * time.Second)
+		require.ErrorContains(t, leader.Err(), "has not reached any agent for 10s")
+		require.True(t, shared.released.Load())
+
+		config := s.config()
+		config.Dial = s.dialer("m2")
+		require.NoError(t, s.open(config).Await(s.ctx, rebalance.Healthy))
+		s.requireValue(s.client("n0"), "before")
+	})
+}
+
+func TestABucketThatWouldLockAStandbyOutIsRefused(t *testing.T) {
+	onSite(t, true, func(t *testing.T, s *site) {
+		shared := s.shareStore(store.Standby{Name: "m2", BucketKinds: true})
+		c, cache := s.cluster("n0", "n1"), rebalance.BucketConfig{Name: "cache", VBuckets: 2, Kind: rebalance.Ephemeral}
+		require.NoError(t, c.CreateBucket(s.ctx, cache))
+
+		shared.standby.Store(&store.Standby{Name: "old"})
+		require.ErrorIs(t, c.CreateBucket(s.ctx, cache), store.ErrConflict)
+		for _, b := range []rebalance.BucketConfig{{Name: "a", VBuckets: 2, Kind: rebalance.Ephemeral}, {Name: "b", VBuckets: 2, Backend: "magma"}} {
+			assert.ErrorContains(t, c.CreateBucket(s.ctx, b), "until Shearpin is upgraded on the standby old")
+		}
+		assert.NoError(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2}))
+	})
+}
