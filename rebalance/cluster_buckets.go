@@ -95,7 +95,9 @@ func (c *Cluster) DeleteBucket(ctx context.Context, bucket string, options ...Er
 func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, options []EraseOption) (BucketChange, error) {
 	var e erasing
 	for _, option := range options {
-		option(&e)
+		if option != nil {
+			option(&e)
+		}
 	}
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.Erase(ctx, bucket, deletes, e.confirmed)
@@ -124,7 +126,9 @@ type adoption struct {
 func (c *Cluster) Adopt(ctx context.Context, bucket string, options ...AdoptOption) error {
 	var a adoption
 	for _, option := range options {
-		option(&a)
+		if option != nil {
+			option(&a)
+		}
 	}
 	return c.do(ctx, func(ctx context.Context) error { return c.control.Adopt(ctx, bucket, deep.Copy(a.without), a.disaster) })
 }

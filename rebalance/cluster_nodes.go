@@ -58,7 +58,9 @@ func (c *Cluster) AddBack(ctx context.Context, name string, options ...AddBackOp
 	options = slices.Clone(options)
 	edit := func(member *Member) {
 		for _, option := range options {
-			option(member)
+			if option != nil {
+				option(member)
+			}
 		}
 	}
 	return c.change(ctx, func(ctx context.Context) error { return c.control.AddBack(ctx, name, edit) })

@@ -159,6 +159,9 @@ func (e *IncompleteError) Error() string { return e.Why }
 
 // Copy writes the response to any GET request to w, unchanged. It returns an *[IncompleteError] if the response is marked as incomplete.
 func (c *Client) Copy(ctx context.Context, path string, w io.Writer) error {
+	if w == nil {
+		return errors.New("client: the writer is nil")
+	}
 	ctx, cancel := context.WithTimeoutCause(ctx, Longest+silenceTimeout, errSilent)
 	defer cancel()
 	answer, err := c.send(ctx, http.MethodGet, path, nil)

@@ -34,6 +34,7 @@ func (c *Client) Follow(ctx context.Context, id string) iter.Seq2[Update, error]
 
 // FollowOn is [Client.Follow] for a rebalance that survives the loss of its manager. If the manager is lost, FollowOn calls waiting, then
 // waits for the next manager to resume the rebalance. Use it instead of Follow if [Started].Resumes is set.
+// waiting may be nil.
 func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error)) iter.Seq2[Update, error] {
 	return func(yield func(Update, error) bool) {
 		answered, notified := time.Now(), false
@@ -68,7 +69,7 @@ func (c *Client) FollowOn(ctx context.Context, id string, waiting func(why error
 				yield(Update{}, lost)
 				return
 			}
-			if lost != nil && !notified {
+			if lost != nil && !notified && waiting != nil {
 				notified = true
 				waiting(lost)
 			}

@@ -125,6 +125,9 @@ func (c *Client) Delete(ctx context.Context, key string, cas uint64) error {
 // Do runs one request on the node that is active for key. It never repeats a request that may have been executed. If such a request gets no answer,
 // Do fails with an *[UnansweredError], as Set and Delete do.
 func (c *Client) Do(ctx context.Context, key string, request func(ctx context.Context, node *kv.Client, vb uint16) error) error {
+	if request == nil {
+		return errors.New("kvclient: the request is nil")
+	}
 	err := c.router().Follow(ctx, key, false, request)
 	if unanswered := (*route.UnansweredError)(nil); errors.As(err, &unanswered) {
 		return (*UnansweredError)(unanswered)

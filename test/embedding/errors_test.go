@@ -9,6 +9,8 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
@@ -55,8 +57,22 @@ func TestANilArgumentIsAnError(t *testing.T) {
 			func() error { return c.Backup(s.ctx, nil) },
 			func() error { return c.NodeStats(s.ctx, "n0", bucket, "", nil) },
 			func() error { return store.Restore(s.ctx, nil, s.store) },
+			func() error { return s.client("n0").Do(s.ctx, "key", nil) },
+			func() error { return client.NewSocketClient(t.TempDir()+"/none").Backup(s.ctx, nil) },
 		} {
 			assert.NotPanics(t, func() { assert.ErrorContains(t, call(), "is nil") })
 		}
+	})
+}
+
+func TestANilOptionIsNoOption(t *testing.T) {
+	onSite(t, false, func(t *testing.T, s *site) {
+		c := s.cluster("n0", "n1")
+		assert.NotPanics(t, func() {
+			assert.NoError(t, c.Adopt(s.ctx, bucket, nil))
+			assert.NoError(t, c.AddBack(s.ctx, "n1", nil))
+			_, err := c.DeleteBucket(s.ctx, bucket, nil, rebalance.DiscardDocuments())
+			assert.NoError(t, err)
+		})
 	})
 }
