@@ -2,8 +2,10 @@ package rebalancetest_test
 
 import (
 	"context"
+	"errors"
 	"math"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,7 +16,9 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/kvnode"
+	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/rebalancetest"
+	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -58,10 +62,43 @@ func TestCheckWritesFindsWhatACrashWithoutReplicasLoses(t *testing.T) {
 	})
 }
 
-func TestCheckWritesIgnoresTheOutdatedCopiesOfARestartedEngine(t *testing.T) {
+func TestACrashWithReplicasLosesNoWrite(t *testing.T) {
 	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
 		kit, _ := rebalancetest.Open(t, options, orders)
 		crashBeforePersisting(t, kit)
+		require.NoError(t, kit.CheckWrites(t.Context()))
+	})
+}
+
+// fullStore can refuse all writes. A restarted engine then gets its bucket, but is not admitted.
+type fullStore struct {
+	store.Store
+	full atomic.Bool
+}
+
+func (s *fullStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+	if s.full.Load() {
+		return 0, errors.New("no space left on device")
+	}
+	return s.Store.CompareAndSet(ctx, key, value, expected)
+}
+
+func TestCheckWritesIgnoresTheOutdatedCopiesOfARestartedEngine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		kit, maps := rebalancetest.Start(t, rebalancetest.Options{Nodes: 2}), &fullStore{Store: store.NewMemory()}
+		config := kit.Config()
+		config.Store = maps
+		manager, err := rebalance.Open(t.Context(), config)
+		require.NoError(t, err)
+		defer manager.Close(context.Background())
+		bucket := orders
+		bucket.Eviction = rebalance.FullEviction // otherwise the engine answers a miss with a temporary failure
+		require.NoError(t, manager.CreateBucket(t.Context(), bucket))
+		actortest.Elapse(time.Second) // the empty copies reach the disks
+
+		crashBeforePersisting(t, kit)
+		maps.full.Store(true)
+		time.AfterFunc(15*time.Second, func() { maps.full.Store(false) })
 		require.NoError(t, kit.CheckWrites(t.Context()))
 	})
 }
@@ -84,7 +121,8 @@ func TestCheckWritesFailsWithoutProof(t *testing.T) {
 func TestWritersCanRunDuringARebalance(t *testing.T) {
 	long.Only(t)
 	inEveryMode(t, func(t *testing.T, options rebalancetest.Options) {
-		kit, manager := rebalancetest.Open(t, options, orders)
+		options.Nodes = 1
+		kit, manager := rebalancetest.Open(t, options, unreplicated)
 		require.NoError(t, kit.Write(t.Context(), "orders", 1))
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
@@ -97,7 +135,7 @@ func TestWritersCanRunDuringARebalance(t *testing.T) {
 				}
 			})
 		}
-		require.NoError(t, manager.AddNode(ctx, kit.StartNode("n3")))
+		require.NoError(t, manager.AddNode(ctx, kit.StartNode("new")))
 		require.NoError(t, runRebalance(t, manager).Err)
 		stop()
 		writers.Wait()
