@@ -5,12 +5,14 @@ import (
 	"encoding/json"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/test/support/inspecttest"
 )
@@ -146,6 +148,9 @@ func TestTheStatusShowsTheRetry(t *testing.T) {
 // A frozen node is named within the limit; the others' copies are there all the same, and nothing is changed.
 func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
+		// The list of nodes may still be waiting for its batch.
+		require.NoError(t, fc.cluster.publisher.Publish(t.Context(), publish.NodeList))
+		synctest.Wait()
 		chain := fc.chains()[2]
 		var asked []string
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
