@@ -21,6 +21,8 @@
 //
 // A failed rebalance reports its cause at once. Nothing is rolled back: the janitor repairs the cluster, and the next rebalance continues from there.
 //
+// [Cluster.Reconcile] chooses these steps for you, given the nodes that the cluster should have.
+//
 // # Lose a node
 //
 // [Cluster.Failover] makes replicas active in place of nodes that are down, or refuses with an [UnsafeFailover] if that may lose data. A

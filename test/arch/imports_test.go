@@ -30,7 +30,7 @@ var layers = [][]string{
 	{"rebalance/client", "~backup", "~conditions", "~settings", "~diverged", "~engineconn", "~health", "~insync", "~move"},
 
 	// Work on one node, or on one bucket.
-	{"~enginecmd", "~capacity", "~progress", "~repair"},
+	{"~enginecmd", "~capacity", "~progress", "~reconcile", "~repair"},
 	{"~bucketworker", "~compaction", "~publish", "~remote/engine"},
 	{"~catalog", "~erase", "~remote", "~remote/released"},
 	{"~nodes", "~remote/nodeagent", "~users"},

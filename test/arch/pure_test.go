@@ -17,7 +17,7 @@ import (
 // no socket, file, clock, lock, logger or goroutine, and no randomness except from a given seed.
 var purePackages = []string{
 	"dcp/mcbp", "dcp/kvnode/internal/subdoc", "rebalance/vbmap", "rebalance/schedule",
-	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync",
+	"rebalance/internal/move", "rebalance/internal/capacity", "rebalance/internal/insync", "rebalance/internal/reconcile",
 }
 
 // impure are packages that decisions must not use.

@@ -105,7 +105,7 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	request := o.run.order
 	o.run = nil
 	o.perform(c, o.machine.ended(report.ID, report.Outcome))
-	if !request.Automatic() { // automatic rebalances have their own retries
+	if !request.Automatic() && !request.Reconciles { // those have their own retries
 		o.considerRetry(c, request, report)
 	}
 	o.handleDeferred(c)

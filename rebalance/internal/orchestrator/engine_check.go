@@ -1,7 +1,6 @@
 package orchestrator
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -30,10 +29,14 @@ import (
 var errNoLogin = errors.New("without an agent, the manager has to log in to the node itself, but no user and password are configured (Config.Credentials)")
 
 // checkAddressChanges checks all changes in parallel, because each may have to wait for a timeout at its old address.
-func (c *Control) checkAddressChanges(ctx context.Context, changes addressChanges) error {
+// It returns a result for each change.
+func (c *Control) checkAddressChanges(ctx context.Context, changes addressChanges) []error {
 	var checks sync.WaitGroup
 	errs, planned := make([]error, len(changes)), slices.Clone(changes)
 	for i := range changes {
+		if changes[i].isDisplaced {
+			continue
+		}
 		checks.Go(func() {
 			m := &changes[i]
 			errs[i] = c.checkAddressChange(ctx, m, planned)
@@ -43,7 +46,7 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 		})
 	}
 	checks.Wait()
-	return cmp.Or(errs...)
+	return errs
 }
 
 // checkAddressChange returns an error if another node's engine is at the new address. It records its findings in change.
@@ -59,7 +62,8 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 			return c.Engines.SameEngineError(to, other.Name)
 		}
 	}
-	givesAddr := slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.to.Addr == from.Addr })
+	givesAddr := change.isVacated ||
+		slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.to.Addr == from.Addr })
 	takesAddr := slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
 	before, _ := c.Engines.LastSeen(from)
 	facts := addressFacts{from: from, to: to, oldID: before.Engine, exchanged: givesAddr || takesAddr}
@@ -78,6 +82,9 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 	}
 	found, _ := c.Engines.LastSeen(trial)
 	facts.newID, facts.taken, facts.usedAsMember = found.Engine, found.Taken, found.Listed && !change.gaveID
+	if change.isFollowed { // the engine may have passed for a member that has since moved on
+		facts.usedAsMember = false
+	}
 	oldAgent, _ := c.Router.Remote.Peer(from.Name)
 	newAgent, _ := c.Router.Remote.Peer(trial.Name)
 	change.sameAgent = newAgent.Instance != "" && newAgent.Instance == oldAgent.Instance

@@ -18,8 +18,10 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // EditNodes implements Cluster.EditNodes.
@@ -49,11 +51,11 @@ func (c *Control) EditNodes(ctx context.Context, edits map[string]cluster.NodeEd
 	if err != nil || !external {
 		return err
 	}
-	return c.republish(ctx)
+	return c.Republish(ctx)
 }
 
-// republish advertises new external addresses to clients. Nothing else depends on those addresses.
-func (c *Control) republish(ctx context.Context) error {
+// Republish advertises new addresses to clients.
+func (c *Control) Republish(ctx context.Context) error {
 	if err := c.Members.AnnounceMoves(ctx, c.Buckets.Buckets); err != nil {
 		return err
 	}
@@ -70,6 +72,9 @@ type addressChange struct {
 	from, to cluster.Node
 	// sameEngine and sameAgent mean that the old processes answer at the new addresses. gaveID means that the engine there had no ID, and was given one.
 	sameEngine, sameAgent, gaveID bool
+	// isFollowed means that the change comes from a list of all wanted nodes, and isVacated that this
+	// list has another node at the old address. isDisplaced means that the new address leads nowhere.
+	isFollowed, isVacated, isDisplaced bool
 }
 
 // leavesEngine reports whether the node may leave a running engine behind. The caller vouches that it has stopped, together with its agent.
@@ -139,24 +144,39 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 
 // changeAddresses changes the addresses or agents of nodes.
 func (c *Control) changeAddresses(ctx context.Context, changes addressChanges, edits map[string]cluster.NodeEdit) error {
-	if slices.ContainsFunc(changes, func(m addressChange) bool { return m.to.Agent != "" }) {
-		if err := c.Leadership.Take(ctx); err != nil {
-			return err
-		}
+	if err := c.leadAgents(ctx, changes); err != nil {
+		return err
 	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(c.checkAddressChanges(ctx, changes)...); err != nil {
+		c.withdrawIDs(ctx, changes)
+		return err
+	}
+	return c.applyAddresses(ctx, docs, changes, edits)
+}
+
+// leadAgents takes a term if the changes involve agents, which answer no manager without one.
+func (c *Control) leadAgents(ctx context.Context, changes addressChanges) error {
+	if slices.ContainsFunc(changes, func(m addressChange) bool { return m.to.Agent != "" }) {
+		return c.Leadership.Take(ctx)
+	}
+	return nil
+}
+
+// applyAddresses carries out changes that have been checked.
+func (c *Control) applyAddresses(
+	ctx context.Context, docs []store.BucketDoc, changes addressChanges, edits map[string]cluster.NodeEdit,
+) (err error) {
 	saved := false
 	defer func() {
 		if !saved {
 			c.withdrawIDs(ctx, changes)
 		}
 	}()
-	docs, err := c.Buckets.List(ctx)
-	if err == nil {
-		err = c.checkAddressChanges(ctx, changes)
-	}
-	if err != nil {
-		return err
-	}
+	displaced := slices.DeleteFunc(slices.Clone(changes), func(m addressChange) bool { return !m.isDisplaced }).names()
 	used := map[string][]string{} // the changed nodes of each bucket
 	var ending errgroup.Group
 	for _, m := range changes {
@@ -181,7 +201,7 @@ func (c *Control) changeAddresses(ctx context.Context, changes addressChanges, e
 	}
 	c.Retirer.DismissAgents(ctx)
 	for _, bucket := range slices.Sorted(maps.Keys(used)) {
-		err = errors.Join(err, c.Workers.Start(ctx, bucket, used[bucket]))
+		err = errors.Join(err, c.Workers.Start(ctx, bucket, lists.Exclude(used[bucket], displaced...)))
 	}
 	if err := errors.Join(err, c.Members.AnnounceMoves(ctx, c.Buckets.Buckets)); err != nil {
 		return err

@@ -183,7 +183,7 @@ func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cl
 			return err
 		}
 	}
-	if !r.Resumes() {
+	if request.Reconciles || !r.Resumes() {
 		return r.saveRunning(ctx, report, nil)
 	}
 	next.Throttle = r.Settings.Load().Commanded(r.Throttle.Load())

@@ -118,7 +118,12 @@ func (c *Control) MaintenanceChanged(ctx context.Context) error {
 
 // Rebalance implements Cluster.Rebalance.
 func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run, error) {
-	request, err := c.checkRequest(request)
+	return c.CheckAndStart(ctx, rebalancer.Order{Request: request})
+}
+
+// CheckAndStart starts a rebalance, after the checks for an operator's request.
+func (c *Control) CheckAndStart(ctx context.Context, order rebalancer.Order) (*Run, error) {
+	request, err := c.checkRequest(order.Request)
 	if err != nil {
 		return nil, err
 	}
@@ -147,7 +152,8 @@ func (c *Control) Rebalance(ctx context.Context, request cluster.Request) (*Run,
 	if err := c.Planner.CheckRoom(ctx, request); err != nil {
 		return nil, err
 	}
-	return c.run(ctx, rebalancer.Order{Request: request})
+	order.Request = request
+	return c.run(ctx, order)
 }
 
 // checkRequest refuses a request that contradicts itself, and fills in Keep if the request only says which nodes to remove.

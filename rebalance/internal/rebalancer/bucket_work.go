@@ -165,6 +165,9 @@ func (w *bucketWork) repair(ctx context.Context) (report cluster.JanitorReport, 
 		}
 	}
 	request := janitor.Request{Reason: "rebalance", Buckets: []string{w.name}, Discard: discard, MustSave: w.order.Returning != nil}
+	if w.order.Reconciles && len(discard) == 0 { // an operator's consent holds even if nothing can be saved
+		request.Discard, request.MustSave = w.order.Discard, true
+	}
 	report, err = w.Janitor.Run(ctx, request)
 	for _, b := range report.Buckets {
 		if b.Name == w.name {
@@ -368,7 +371,7 @@ func (w *bucketWork) repaired(report cluster.JanitorReport) error {
 	if err := report.Problem(); err != nil {
 		return err
 	}
-	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.order.Returning != nil) {
+	if len(lost.VBs) > 0 && (len(lost.FailedOver) > 0 || w.order.Returning != nil || w.order.Reconciles) {
 		slices.Sort(lost.VBs)
 		return lost
 	}

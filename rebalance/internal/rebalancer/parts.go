@@ -77,6 +77,11 @@ type Order struct {
 	// Returning makes this the rebalance after an automatic add-back. It lists, by bucket, the nodes that get their vbuckets back; no other node
 	// joins. Their diverged copies are deleted once they are saved. Leaving lists the nodes to empty, because an operator had begun to do that.
 	Returning, Leaving map[string][]string
+	// Reconciles makes this a step of a reconciliation. It recreates no lost vbucket, and is neither
+	// retried nor resumed, because other nodes may be wanted by then. Discard are the nodes whose
+	// diverged copies it deletes once they are saved.
+	Reconciles bool
+	Discard    []string
 	// Failbacks restricts the rebalance to making these replicas active again.
 	Failbacks []catalog.Failback
 	// Targets are the maps to move to, by bucket, if an earlier rebalance has already chosen them.

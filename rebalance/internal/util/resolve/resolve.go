@@ -28,6 +28,9 @@ const (
 	maxHosts                     = 10_000
 )
 
+// Nowhere is the suffix of names that are known not to exist, whatever a name server would say.
+const Nowhere = ".nowhere.invalid"
+
 // Dialer remembers the addresses of hosts. It is safe for concurrent use.
 type Dialer struct {
 	dial       func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -100,7 +103,11 @@ func (d *Dialer) lookUp(ctx context.Context, name string) host {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookupTimeout)
 		defer cancel()
 		began := time.Now()
-		ips, err := d.lookupHost(ctx, name)
+		var ips []string
+		var err error
+		if !strings.HasSuffix(name, Nowhere) {
+			ips, err = d.lookupHost(ctx, name)
+		}
 		if err != nil || len(ips) == 0 {
 			ips, err = h.ips, cmp.Or[error](err, &net.DNSError{Name: name, Err: "no such host", IsNotFound: true})
 		}

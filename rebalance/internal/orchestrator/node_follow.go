@@ -1,0 +1,96 @@
+package orchestrator
+
+import (
+	"context"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
+)
+
+// When machines get their addresses from a pool, a node may turn up at the address of a member that
+// is dead or has lost its disk. That member can't be failed over without the node's copies, and two
+// members can't share an address. So the member is displaced: it gets an address that leads nowhere.
+
+// FollowNodes gives as many members as possible the addresses that they have in wanted. It returns
+// why the others were refused.
+func (c *Control) FollowNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
+	follow := func(ctx context.Context) (any, error) { return c.followNodes(ctx, wanted) }
+	return actors.Call[map[string]error](ctx, c.orchestrator(), operationCall{work: follow})
+}
+
+func (c *Control) followNodes(ctx context.Context, wanted []cluster.Node) (map[string]error, error) {
+	changes := changesTowards(wanted, c.Members.All())
+	if err := c.leadAgents(ctx, changes); err != nil {
+		return nil, err
+	}
+	docs, err := c.Buckets.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	refused := map[string]error{}
+	for i, err := range c.checkAddressChanges(ctx, changes) {
+		if err != nil {
+			refused[changes[i].from.Name] = err
+		}
+	}
+	possible := changes.possible(refused, catalog.InMaps(docs, changes.names()), c.Engines.SameEngineError)
+	c.withdrawIDs(ctx, slices.DeleteFunc(changes, func(m addressChange) bool { return refused[m.from.Name] == nil }))
+	if len(possible) == 0 {
+		return refused, nil
+	}
+	edits := map[string]cluster.NodeEdit{}
+	for _, m := range possible {
+		edits[m.from.Name] = cluster.NodeEdit{Addr: m.to.Addr, Agent: &m.to.Agent, SystemPort: &m.to.SystemPort}
+	}
+	return refused, c.applyAddresses(ctx, docs, possible, edits)
+}
+
+// changesTowards returns the changes that would give all members their wanted addresses.
+func changesTowards(wanted, members []cluster.Node) (changes addressChanges) {
+	for _, from := range members {
+		isVacated := slices.ContainsFunc(wanted, func(n cluster.Node) bool { return n.Name != from.Name && n.Addr == from.Addr })
+		switch i := slices.IndexFunc(wanted, func(n cluster.Node) bool { return n.Name == from.Name }); {
+		case i < 0 && isVacated:
+			changes = append(changes, displace(from))
+		case i >= 0 && (wanted[i].Addr != from.Addr || wanted[i].Agent != from.Agent || wanted[i].SystemPort != from.SystemPort):
+			changes = append(changes, addressChange{from: from, to: wanted[i], isFollowed: true, isVacated: isVacated})
+		}
+	}
+	return changes
+}
+
+func displace(from cluster.Node) addressChange {
+	to := from
+	to.Addr, to.SystemPort = fmt.Sprintf("%08x%s:11210", crc32.ChecksumIEEE([]byte(from.Name)), resolve.Nowhere), 0
+	if from.Agent != "" {
+		to.Agent = to.Addr
+	}
+	return addressChange{from: from, to: to, isDisplaced: true}
+}
+
+// possible returns the changes that weren't refused, and displaces the members in their way. Only its
+// copies prove that a node has taken an address, so a node without data can't displace one with data,
+// and is added to refused.
+func (m addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
+	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
+	var possible addressChanges
+	for _, c := range m {
+		i := slices.IndexFunc(m, func(other addressChange) bool { return isAccepted(other) && other.to.Addr == c.from.Addr })
+		switch {
+		case isAccepted(c):
+			possible = append(possible, c)
+		case i < 0:
+		case slices.Contains(withData, c.from.Name) && !slices.Contains(withData, m[i].from.Name):
+			refused[m[i].from.Name] = inUse(m[i].to, c.from.Name)
+			return m.possible(refused, withData, inUse) // that node may now be in the way itself
+		default:
+			possible = append(possible, displace(c.from))
+		}
+	}
+	return possible
+}
