@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -13,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// interruptingDisk ends a context during a commit, which succeeds a second later.
+// interruptingDisk ends a context during a commit, which succeeds a second of virtual time later.
 type interruptingDisk struct {
 	key    string
 	cancel atomic.Pointer[context.CancelFunc]
@@ -52,6 +53,12 @@ func TestAnAddNodeThatEndsDuringItsCommitAddsNothing(t *testing.T) {
 		interrupted := s.interruptCommits("cluster")
 		c, node := s.cluster("n0", "n1"), s.startNew("n2")[0]
 		require.ErrorIs(t, c.AddNode(interrupted(), node), context.Canceled)
+		synctest.Wait()
+		brief, cancel := context.WithTimeout(s.ctx, time.Millisecond)
+		defer cancel()
+		_, err := c.Members(brief)
+		require.NoError(t, err, "a read doesn't wait until the write is settled")
+
 		actortest.Elapse(2 * time.Second)
 		status, err := c.Status(s.ctx)
 		require.NoError(t, err)
