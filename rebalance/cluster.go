@@ -92,7 +92,7 @@ type Cluster struct {
 
 	autoFailover *autofailover.Service
 	users        *users.Service
-	reconciler   reconciler
+	reconciler   *reconciler
 
 	throttle atomic.Pointer[Throttle]
 	settings atomic.Pointer[settings.Live]

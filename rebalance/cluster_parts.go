@@ -92,7 +92,7 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		config: &config, limits: &config.Limits, log: config.Log, store: catalog.Settling(config.Store), dialer: dialer,
 		system:            actors.NewSystem(actors.Options{Logger: config.Log, ActorSystem: config.ActorSystem, NamePrefix: prefix}),
 		calls:             newCalls(),
-		reconciler:        reconciler{turn: make(chan struct{}, 1)},
+		reconciler:        &reconciler{turn: make(chan struct{}, 1)},
 		events:            actors.NewBus[Event](),
 		subscribers:       actors.NewBus[Event](),
 		replicationEvents: actors.NewBus[dcp.Event](),

@@ -99,7 +99,7 @@ func (c *Cluster) checkWanted(wanted []Node) error {
 }
 
 func (c *Cluster) reconcile(ctx context.Context, wanted []Node) (Reconciliation, error) {
-	r := &c.reconciler
+	r := c.reconciler
 	if err := c.store.Settle(ctx); err != nil { // the next manager must find the same nodes
 		return Reconciliation{}, err
 	}
@@ -130,7 +130,7 @@ func (c *Cluster) reconcile(ctx context.Context, wanted []Node) (Reconciliation,
 
 // collectRebalance gives the machine the result of its last rebalance, if that has ended.
 func (c *Cluster) collectRebalance(ctx context.Context) error {
-	r := &c.reconciler
+	r := c.reconciler
 	if r.run == nil {
 		return nil
 	}
@@ -162,7 +162,7 @@ func (c *Cluster) reconcileFacts(ctx context.Context, wanted []Node) (f reconcil
 }
 
 func (c *Cluster) takeStep(ctx context.Context, step reconcile.Step, wanted []Node) (err error) {
-	r := &c.reconciler
+	r := c.reconciler
 	switch step.Kind {
 	case reconcile.Move:
 		refused, err := c.control.FollowNodes(ctx, wanted)

@@ -59,7 +59,7 @@ type Store struct {
 	store.Store
 	*lease
 	prefix  string
-	fitness func() error
+	options *Options
 }
 
 // Close implements [store.Store]. It releases the lease, so another manager can become the leader at once.
@@ -261,7 +261,7 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 		return nil, ctx.Err()
 	case err == nil:
 		w.Log.Info("leading", "name", w.Name)
-		return &Store{Store: s, lease: l, prefix: w.Prefix, fitness: w.Fitness}, nil
+		return &Store{Store: s, lease: l, prefix: w.Prefix, options: w.Options}, nil
 	case l.Err() != nil && !w.noWait:
 		w.report(Wait{Err: err, Since: time.Now()})
 		return nil, nil

@@ -42,7 +42,7 @@ func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
 
 // Fitness returns the result of [Options.Fitness], or nil if that isn't set. An unfit leader that has
 // never reached an agent steps down sooner.
-func (s *Store) Fitness() error { return s.fitness() }
+func (s *Store) Fitness() error { return s.options.Fitness() }
 
 // announcement is a standby's key in etcd.
 type announcement struct {
