@@ -192,18 +192,24 @@ func hasYielded(r *cluster.Report) bool {
 		errors.Is(r.Err, orchestrator.ErrYielded) || ok && slices.Contains(r.Nodes.Failed, restarted.Node)
 }
 
-// failedCopy returns the new copy that a rebuild has failed to build, unless a whole node is to blame.
-func failedCopy(err error) (_ planner.Copy, found bool) {
+// failedCopies returns the new copies that a rebuild has failed to build, unless a whole node is to blame.
+func failedCopies(err error) (copies []planner.Copy) {
+	if diverged, ok := errors.AsType[*cluster.DivergedCopies](err); ok {
+		for _, c := range diverged.Copies {
+			copies = append(copies, planner.Copy{Bucket: diverged.Bucket, VB: c.VB, Node: c.Node})
+		}
+		return copies
+	}
 	bucket, inBucket := errors.AsType[*cluster.RebalanceError](err)
 	move, inMove := errors.AsType[*cluster.MoveError](err)
 	if !inBucket || !inMove || errors.As(err, new(*cluster.NodeDownError)) {
-		return planner.Copy{}, false
+		return nil
 	}
 	failed := planner.Copy{Bucket: bucket.Bucket, VB: move.VB, Node: move.To}
 	if on, named := errors.AsType[*cluster.NodeError](move); named && on.Node != move.From { // a move may build several copies
 		failed.Node = on.Node
 	}
-	return failed, true
+	return []planner.Copy{failed}
 }
 
 // retryLater counts a failure of the rebuild, and starts its backoff.

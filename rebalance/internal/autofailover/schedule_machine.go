@@ -107,10 +107,10 @@ func (s *schedule) ended(r *cluster.Report, buckets int) (continues bool) {
 	if r.Who != automaticOrigin || r.Outcome != cluster.Failed || hasYielded(r) {
 		return false
 	}
-	failed, found := failedCopy(r.Err)
+	failed := failedCopies(r.Err)
 	switch bucket := failedBucket(r.Err); {
-	case found && len(s.failed.copies) < maxFailed:
-		s.failed.copies = append(s.failed.copies, failed)
+	case len(failed) > 0 && len(s.failed.copies) < maxFailed:
+		s.failed.copies = append(s.failed.copies, failed...)
 	case bucket != "" && len(s.failed.buckets)+1 < buckets:
 		s.failed.buckets = append(s.failed.buckets, bucket)
 	default:

@@ -40,3 +40,10 @@ func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
 	assert.False(t, s.ended(failedRebuild(maxFailed, errors.New("refused")), 1))
 	assert.Empty(t, s.failed.copies)
 }
+
+func TestARebuildGoesOnBesideDivergedCopies(t *testing.T) {
+	diverged := &cluster.DivergedCopies{Bucket: "a", Copies: cluster.Divergence{{VB: 3, Node: "n0"}, {VB: 5, Node: "n1"}}}
+	var s schedule
+	assert.True(t, s.ended(&cluster.Report{Who: automaticOrigin, Outcome: cluster.Failed, Err: diverged}, 1))
+	assert.Equal(t, []planner.Copy{{Bucket: "a", VB: 3, Node: "n0"}, {Bucket: "a", VB: 5, Node: "n1"}}, s.failed.copies)
+}

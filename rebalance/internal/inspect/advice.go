@@ -239,7 +239,7 @@ type plans struct {
 
 func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns []cluster.Return) (p plans) {
 	active, rebuild := settings.NamesOf(in.Members.Active()), in.AutoFailover.Status().Rebuild
-	p.imminent = rebuild != nil && rebuild.Obstacle == ""
+	p.imminent = rebuild != nil && rebuild.Obstacle == "" && !in.isRebuildStuck(docs)
 	for _, r := range returns {
 		p.halfBack = p.halfBack || r.Manual && slices.Contains(active, r.Node)
 		if !r.Manual {
@@ -270,6 +270,13 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 	}
 	p.leaving, p.finish = l.Nodes, remedies(advice.Leaving(l.Nodes, keep, buckets))
 	return p
+}
+
+// isRebuildStuck reports whether the rebuild has failed while copies are diverged. No retry deletes those.
+func (in *Inspector) isRebuildStuck(docs []store.BucketDoc) bool {
+	pending, repairs := in.Members.Latest().Healing.Rebuild, in.Snapshot().Repairs
+	return pending != nil && pending.Failures > 0 &&
+		slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return len(repairs[doc.Name].Bucket.Kept) > 0 })
 }
 
 // remaining returns the advice for work that is left when no copies are missing.
