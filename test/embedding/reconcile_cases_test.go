@@ -100,6 +100,20 @@ func TestReconcileDisplacesADeadNodeWhoseAddressIsTaken(t *testing.T) {
 	})
 }
 
+// Without agents, the new engines pass for b and c with empty disks, so vbuckets are recreated empty.
+func TestReconcileKeepsNodesWhoseAddressesHaveEmptyEngines(t *testing.T) {
+	long.Only(t)
+	onSite(t, false, programTest(func(t *testing.T, p *program) {
+		p.stop(p.machines["b"])
+		p.stop(p.machines["c"])
+		p.start("d", "b", t.TempDir())
+		p.start("e", "c", t.TempDir())
+		p.requireStuck("a", "d", "e")
+		require.Subset(t, p.manager.Nodes(), p.wanted("b", "c"))
+		require.ErrorContains(t, p.loss("a", "d", "e"), "b may have writes")
+	}))
+}
+
 func TestReconcileLeavesWorkingNodesAloneIfTheirAddressesAreMixedUp(t *testing.T) {
 	withProgram(t, func(t *testing.T, p *program) {
 		before, a, b := p.status().Members, p.machines["a"], p.machines["b"]

@@ -120,7 +120,7 @@ func (s *story) startManager() {
 	}()
 }
 
-func (s *story) note(format string, args ...any) {
+func (s *story) notef(format string, args ...any) {
 	s.t.Logf("%s "+format, append([]any{time.Now().Format("04:05.000")}, args...)...)
 }
 
@@ -142,13 +142,13 @@ func (s *story) boot(name, disk string) {
 		}
 	}
 	host := pick(s.random, free...)
-	s.note("%s starts on %s", name, host)
+	s.notef("%s starts on %s", name, host)
 	s.running[host] = s.start(name, host, disk)
 }
 
 func (s *story) kill(m *machine) {
 	if s.running[m.host] == m {
-		s.note("%s dies", m.Name)
+		s.notef("%s dies", m.Name)
 		s.faults++
 		m.engine.Kill()
 		s.stop(m)
@@ -163,7 +163,7 @@ func (s *story) wantAnother() {
 }
 
 func (s *story) drop(name string) {
-	s.note("%s is unwanted", name)
+	s.notef("%s is unwanted", name)
 	if s.names = slices.DeleteFunc(s.names, func(n string) bool { return n == name }); len(s.names) < 2 || s.random.IntN(2) == 0 {
 		s.wantAnother()
 	}
@@ -190,16 +190,16 @@ func (s *story) disturb() {
 	case 6:
 		s.restartAll()
 	case 7:
-		s.note("the manager restarts")
+		s.notef("the manager restarts")
 		s.faults++
 		s.stopManager()
 		s.startManager()
 	case 8:
-		s.note("contexts end early, and %s gains weight", m.Name)
+		s.notef("contexts end early, and %s gains weight", m.Name)
 		s.hurried.Store(4)
 		m.Weight += 2
 	case 9:
-		s.note("the store fails")
+		s.notef("the store fails")
 		s.faults++
 		s.failing.left.Store(1 + s.random.Int32N(8))
 	case 10:
@@ -212,7 +212,7 @@ func (s *story) wantAgain(name string) {
 		s.boot(name, old.disk)
 	}
 	if !slices.Contains(s.names, name) {
-		s.note("%s is wanted again", name)
+		s.notef("%s is wanted again", name)
 		s.names = append(s.names, name)
 	}
 }
@@ -223,7 +223,7 @@ func (s *story) mayLoseDisk(m *machine) string {
 	if s.hasLostDisk || err != nil || status.Buckets[0].Map.Short > 0 {
 		return m.disk
 	}
-	s.note("%s loses its disk", m.Name)
+	s.notef("%s loses its disk", m.Name)
 	s.hasLostDisk = true
 	return s.t.TempDir()
 }
@@ -257,7 +257,7 @@ func (s *story) writeSome() {
 
 // endFaults starts the wanted nodes, and stops the unwanted ones unless the manager knows their addresses.
 func (s *story) endFaults() {
-	s.note("the faults end")
+	s.notef("the faults end")
 	s.failing.left.Store(0)
 	for _, name := range slices.Sorted(maps.Keys(s.machines)) {
 		m := s.machines[name]
@@ -295,7 +295,7 @@ func (s *story) outcome() *rebalance.Reconciliation {
 func (s *story) judge() {
 	result := s.outcome()
 	if result.Loss != nil {
-		s.note("refused: %v; waiting: %q", result.Loss, result.Waiting)
+		s.notef("refused: %v; waiting: %q", result.Loss, result.Waiting)
 		require.Greater(s.t, s.faults, 1, "one fault puts no data at risk")
 		if s.hasLostDisk {
 			return
@@ -306,8 +306,11 @@ func (s *story) judge() {
 		}
 		s.publish()
 		if result = s.outcome(); result.Loss != nil {
-			s.note("refused again: %v; waiting: %q", result.Loss, result.Waiting)
-			return
+			s.notef("refused again: %v; waiting: %q", result.Loss, result.Waiting)
+			// A report outlives the return of the data. No disk is lost, so no write may be.
+			_, err := s.manager.AcknowledgeLosses(s.ctx, orders.Name)
+			require.NoError(s.t, err)
+			require.NoError(s.t, s.outcome().Loss)
 		}
 	}
 	require.ElementsMatch(s.t, *s.wanted.Load(), s.manager.Nodes())
@@ -317,7 +320,7 @@ func (s *story) judge() {
 		require.NoError(s.t, err, "%s is missing", key)
 		require.Equal(s.t, key, string(item.Value))
 	}
-	s.note("converged")
+	s.notef("converged")
 }
 
 // failingStore fails the next few writes. Every other one takes effect all the same.

@@ -30,7 +30,7 @@ func (d *decision) decide() {
 	case len(unmet)+len(differing)+len(d.missing()) == 0 && !d.Unannounced:
 		d.result.Converged = d.result.Loss == nil
 	case d.Maintenance != nil:
-		d.wait("a maintenance window is open")
+		d.waitf("a maintenance window is open")
 	case d.State == cluster.Idle:
 		d.proposeSteps()
 	}
@@ -52,7 +52,7 @@ func (d *decision) proposeSteps() {
 	}
 	for _, node := range d.missing() {
 		if other := d.memberAt(node.Addr); other != "" {
-			d.wait("%s can't be added while %s has its address", node.Name, other)
+			d.waitf("%s can't be added while %s has its address", node.Name, other)
 		} else {
 			d.propose(Step{Kind: Add, Nodes: []string{node.Name}})
 		}
@@ -70,7 +70,7 @@ func (d *decision) proposeSteps() {
 		case !m.isNeeded && (isBalanced || m.isActive || m.isInTheWay):
 			d.proposeRemoval(m)
 		default:
-			d.wait("%s has yet to leave", m.Name)
+			d.waitf("%s has yet to leave", m.Name)
 		}
 	}
 }
@@ -104,11 +104,11 @@ func (d *decision) isReplaced(m member) bool {
 func (d *decision) proposeAddBack(m member) {
 	switch {
 	case m.hasNewAddress(), !m.isUp():
-		d.wait("%s is failed over, and has not come back", m.Name)
+		d.waitf("%s is failed over, and has not come back", m.Name)
 	case m.isWanted && (m.hasBadDisk() || m.health.Problem == cluster.NodeFlapping):
-		d.wait("%s stays failed over: %s", m.Name, m.health.Reason)
+		d.waitf("%s stays failed over: %s", m.Name, m.health.Reason)
 	case m.isWanted && m.isReturning:
-		d.wait("%s will be added back automatically", m.Name)
+		d.waitf("%s will be added back automatically", m.Name)
 	case m.isNeeded, !d.mayDiscard(m): // the cluster may need its copies, and adding it back deletes none
 		d.propose(Step{Kind: AddBack, Nodes: []string{m.Name}})
 	default:
@@ -140,10 +140,10 @@ func (d *decision) proposeRebalance() (isBalanced bool) {
 	}
 	switch inTheWay := lists.Intersect(step.Leaving, d.names(func(m member) bool { return m.isInTheWay })); {
 	case len(inTheWay) > 0: // a wanted node can only join once this one has left
-		step.Leaving = inTheWay[:1]
+		step.Leaving = nil // its removal is a step of its own, because the rebalance may find a loss
 		step.Nodes = d.names(func(m member) bool { return m.Name != inTheWay[0] && isUsable(m) && (m.isNeeded || m.Node == m.wanted) })
 		if step.Nodes == nil {
-			d.wait("no other node can take the data of %s", inTheWay[0])
+			d.waitf("no other node can take the data of %s", inTheWay[0])
 			return false
 		}
 	case d.missing() != nil, d.has(isPending):
@@ -197,11 +197,11 @@ func (d *decision) propose(step Step) {
 	case call != "":
 		d.askConsent(last.err, call)
 	case last.err != nil:
-		d.wait("%s has failed, and will be tried again: %v", step, last.err)
+		d.waitf("%s has failed, and will be tried again: %v", step, last.err)
 	case d.step.key() == step.key():
-		d.wait("%s has begun", step)
+		d.waitf("%s has begun", step)
 	default:
-		d.wait("%s is due", step)
+		d.waitf("%s is due", step)
 	}
 }
 
@@ -230,7 +230,7 @@ func (d *decision) askConsent(loss error, call string) {
 	d.result.Loss = errors.Join(d.result.Loss, fmt.Errorf("%w; to accept the loss, call %s", loss, call))
 }
 
-func (d *decision) wait(format string, args ...any) {
+func (d *decision) waitf(format string, args ...any) {
 	d.result.Waiting = append(d.result.Waiting, fmt.Sprintf(format, args...))
 }
 

@@ -159,9 +159,12 @@ func (m *Machine) observeCopies(f *Facts, members []member) {
 			}
 			for _, loss := range b.Losses {
 				key := lossOn{n.Name, b.Name, loss.Found.UnixNano()}
-				if before, isKnown := m.unrelated[key]; isKnown {
+				switch before, isKnown := m.unrelated[key]; {
+				case n.isInTheWay && n.Agent == "": // the janitor may have seen another node's engine instead
+					unrelated[key] = false
+				case isKnown:
 					unrelated[key] = before || isCompared
-				} else if !b.Checked.IsZero() && !loss.Found.After(f.Now) { // a later loss may be newer than the map
+				case !b.Checked.IsZero() && !loss.Found.After(f.Now): // a later loss may be newer than the map
 					unrelated[key] = isClean && !rejoining[n.Name]
 				}
 			}
