@@ -53,10 +53,12 @@ func (w Watchdog) Watch(ctx context.Context) error {
 		_, err := w.State(asked)
 		stuck := err != nil && errors.Is(context.Cause(asked), errStuck)
 		cancel()
-		switch {
-		case ctx.Err() != nil:
+		select {
+		case <-ctx.Done():
 			return nil
-		case stuck:
+		default:
+		}
+		if stuck {
 			return errStuck
 		}
 		if err := record.judge(time.Now(), ReachesAgent(w.Nodes()), w.Fitness()); err != nil && w.HasFitStandby(ctx) {
