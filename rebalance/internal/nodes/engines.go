@@ -81,6 +81,26 @@ func (g *Engines) Forget(name string) {
 	g.hangUp(name)
 }
 
+// Readdress calls save, which changes the addresses of nodes, and then forgets their old engines. No
+// list is edited meanwhile: an identity that was read at an old address would be written at the new
+// one, and two engines would share it.
+func (g *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
+	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
+		unlock, err := g.listLocks.Take(ctx, publish.NodeList, node)
+		if err != nil {
+			return err
+		}
+		defer unlock()
+	}
+	if err := save(); err != nil {
+		return err
+	}
+	for _, node := range nodes {
+		g.Forget(node)
+	}
+	return nil
+}
+
 // LastSeen returns the last answer from a node's engine.
 func (g *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
 	g.mu.Lock()

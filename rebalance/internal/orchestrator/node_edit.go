@@ -189,11 +189,10 @@ func (c *Control) applyAddresses(
 		ending.Go(func() error { return c.stopReplications(ctx, m, buckets) })
 	}
 	if err = ending.Wait(); err == nil {
-		err = c.saveNodes(ctx, edits, changes)
+		err = c.Engines.Readdress(ctx, changes.names(), func() error { return c.saveNodes(ctx, edits, changes) })
 	}
 	if saved = err == nil; saved {
 		for _, m := range changes {
-			c.Engines.Forget(m.from.Name)
 			c.Publisher.Moved(m.from.Name)
 			c.log.Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent,
 				"system_port", m.to.SystemPort)
