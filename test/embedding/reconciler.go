@@ -23,14 +23,21 @@ type Reconciler struct {
 
 	want  Want
 	asker *actor.PID
+	timer *time.Timer
 }
+
+// tick comes from the actor's own timer, because Proto.Actor's receive timeout has a data race.
+type tick struct{}
 
 // Receive takes a step when the wanted nodes change, and another after each second.
 func (r *Reconciler) Receive(c actor.Context) {
 	switch msg := c.Message().(type) {
 	case Want:
 		r.want, r.asker = msg, c.Sender()
-	case *actor.ReceiveTimeout:
+	case tick:
+	case *actor.Stopping, *actor.Restarting:
+		r.stopTimer()
+		return
 	default:
 		return
 	}
@@ -47,5 +54,13 @@ func (r *Reconciler) Receive(c actor.Context) {
 		c.Send(r.asker, Converged{})
 		r.asker = nil
 	}
-	c.SetReceiveTimeout(time.Second)
+	r.stopTimer()
+	root, self := c.ActorSystem().Root, c.Self()
+	r.timer = time.AfterFunc(time.Second, func() { root.Send(self, tick{}) })
+}
+
+func (r *Reconciler) stopTimer() {
+	if r.timer != nil {
+		r.timer.Stop()
+	}
 }
