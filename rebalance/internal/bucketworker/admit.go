@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
@@ -20,7 +21,8 @@ func (a *worker) named(t workercmd.Token) connector {
 	return func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, a.nodes.main, t.Load) }
 }
 
-// admitted is the connector for the commands of a move.
+// admitted is the connector for the commands of a move. A move may notice a restart before the
+// rebalancer does, and reports it with the same error.
 func (a *worker) admitted(ctx context.Context) (engineconn.KV, error) {
 	node, _, err := a.nodes.main.Pin(ctx)
 	if err != nil {
@@ -28,7 +30,7 @@ func (a *worker) admitted(ctx context.Context) (engineconn.KV, error) {
 	}
 	admits, err := node.Admits(ctx)
 	if err == nil && !admits {
-		err = engineconn.ErrRestarted
+		err = &cluster.NodeRestartedError{Node: a.node}
 	}
 	return node, err
 }

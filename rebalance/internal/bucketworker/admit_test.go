@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -37,9 +38,9 @@ func TestCommandsOnlyReachTheLoadThatTheyRelyOn(t *testing.T) {
 		active, move := workercmd.CopyState{State: mcbp.VBucketActive}, workercmd.SetState{State: mcbp.VBucketReplica}
 		require.ErrorIs(t, w.worker.setState(ctx, ctx, w.worker.named(before), active), engineconn.ErrRestarted)
 		require.ErrorIs(t, w.worker.change(ctx, ctx, workercmd.EnableTraffic{Token: before}), engineconn.ErrRestarted)
-		require.ErrorIs(t, w.worker.change(ctx, ctx, move), engineconn.ErrRestarted)
+		require.ErrorAs(t, w.worker.change(ctx, ctx, move), new(*cluster.NodeRestartedError))
 		_, err = w.worker.read(ctx, workercmd.ReadSeqno{})
-		require.ErrorIs(t, err, engineconn.ErrRestarted)
+		require.ErrorAs(t, err, new(*cluster.NodeRestartedError))
 		_, err = enginecmd.Admit{Load: before.Load}.Do(ctx, enginecmd.Engine{KV: w.main})
 		require.ErrorIs(t, err, engineconn.ErrRestarted)
 
