@@ -1,6 +1,12 @@
 package rebalance
 
-import "github.com/shearpin/shearpin/rebalance/cluster"
+import (
+	"context"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+//go:generate go run ../test/aliases
 
 // The types that most programs use. They are aliases, for which go doc shows no fields, so their comments name the important ones.
 
@@ -177,3 +183,28 @@ type Limits = cluster.Limits
 //
 // The definition is [cluster.AgentConfig].
 type AgentConfig = cluster.AgentConfig
+
+// Causes is [cluster.Causes].
+func Causes(err error) []string { return cluster.Causes(err) }
+
+// WithOrigin is [cluster.WithOrigin].
+func WithOrigin(ctx context.Context, origin Origin) context.Context {
+	return cluster.WithOrigin(ctx, origin)
+}
+
+// Old names.
+type (
+	// KeptCopies is a [DivergedCopies].
+	//
+	// Deprecated: use DivergedCopies.
+	KeptCopies = DivergedCopies
+	// StrayData is an [OrphanedData].
+	//
+	// Deprecated: use OrphanedData.
+	StrayData = OrphanedData
+)
+
+// HeldStray is [HeldOrphaned].
+//
+// Deprecated: use HeldOrphaned.
+const HeldStray = HeldOrphaned
