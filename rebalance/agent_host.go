@@ -1,6 +1,7 @@
 package rebalance
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/nodeagent"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 	"github.com/shearpin/shearpin/rebalance/internal/util/resolve"
 	"github.com/shearpin/shearpin/supervisor"
 )
@@ -45,9 +47,9 @@ func OpenAgent(ctx context.Context, config AgentConfig) (*Agent, error) {
 			return settings.OwnEndpoint(&now)
 		},
 		Endpoint: func(node, addr string) kv.Endpoint { return settings.AgentEndpoint(a.config.Load(), node, addr) },
-		Listen:   config.Listen, Listener: config.Listener, State: config.State, Release: config.Release, Errors: &catalog.PeerErrors,
+		Listen:   config.Listen, Listener: config.Listener, State: config.State, Errors: &catalog.PeerErrors,
 		Log: config.Log, Metrics: config.Metrics, ActorSystem: config.ActorSystem, SetUsers: config.SetUsers, EngineFolder: config.EngineFolder,
-		AfterAdmission: config.AfterAdmission,
+		AfterAdmission: config.AfterAdmission, Release: cmp.Or(config.Release, release.Name),
 	}
 	if config.Peers != nil {
 		options.Peers = func() (*tls.Config, error) { return a.config.Load().Peers() }

@@ -65,6 +65,7 @@ type fragment struct {
 // maxFragment limits how much of a file one answer has.
 const maxFragment = 4 << 20
 
+// snapshotFile ends in the number of its format, which is unchanged since 0.4.
 func (b *bucket) snapshotFile(vb uint16) string {
 	return filepath.Join(b.node.disk.Snapshots(b.name), fmt.Sprint(vb, ".kvnode.1"))
 }

@@ -175,6 +175,8 @@ type Status struct {
 	Configuration Configuration `json:"configuration"`
 	// Managers is nil unless the store is in etcd.
 	Managers *Managers `json:"managers,omitempty"`
+	// Release is the version of the manager, such as "shearpin 0.8". It is empty before 0.8.
+	Release string `json:"release,omitempty"`
 }
 
 // Managers describes the managers of a cluster, and their etcd. The leader checks them every two seconds.

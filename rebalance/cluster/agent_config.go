@@ -68,7 +68,7 @@ type AgentConfig struct {
 	// one is missed if the agent dies at that moment. It may be nil.
 	AfterAdmission func(ctx context.Context, bucket string)
 
-	// Release is the version reported to managers, for display only.
+	// Release is the version reported to managers, for display only. The default is Shearpin's.
 	Release string
 	// ActorSystem is as in [Config]. Named processes are "shearpin-agent/NODE/…".
 	ActorSystem *actor.ActorSystem

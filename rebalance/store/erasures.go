@@ -24,6 +24,7 @@ type Erasure struct {
 	// Nodes are the nodes that have not carried out the erasure yet.
 	Nodes []string `json:"nodes"`
 	// Serving are those of Nodes that may have gone on serving clients after the flush that ended at Flushed. Older programs drop both fields.
+	// They were added in 0.7.
 	Serving []string  `json:"serving,omitempty"`
 	Flushed time.Time `json:"flushed,omitzero"`
 }

@@ -10,7 +10,7 @@
 //   - testdata/settings has a store with settings that only commands can make.
 //   - testdata/agents is a session whose manager and agents may be of different releases.
 //
-// Files named after a release were recorded at that release, and the others, except the last item above, at 77dd991. Configuration keys,
+// Files named after a release were recorded at that release, and the others, except the last item above, at 0.1. Configuration keys,
 // the folder of init, the records of gaps and the layout in etcd are recorded beside their packages. Do not adapt a recording to a change: if it fails,
 // programs and clusters in use would fail too. The only exception is the correction of a wrong result; say so in the commit.
 //
@@ -22,7 +22,7 @@
 //
 // Record sessions with the released command, at least twice, so that whatever differs between runs is left out:
 //
-//	git worktree add ../released 77dd991
+//	git worktree add ../released COMMIT # from docs/upgrading.md
 //	(cd ../released && go build -o /tmp/shearpin ./rebalance/cmd/shearpin)
 //	go test -tags long ./test/compat -run TestSessions/NAME -shearpin /tmp/shearpin -rewrite
 //
@@ -40,5 +40,5 @@
 //
 // A manager works with agents of the release before its own, and the other way round:
 //
-//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour COMMIT
+//	go test -tags long ./test/compat -run TestNeighbouringReleases -neighbour 0.7
 package compat

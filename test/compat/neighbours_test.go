@@ -15,9 +15,10 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/test/support/releases"
 )
 
-var otherRelease = flag.String("neighbour", "", "another release, as a command or a commit, that has to work with today's; without, today's")
+var otherRelease = flag.String("neighbour", "", "another release, as a command or a version, that has to work with today's; without, today's")
 
 // neighbour is the path of the other release's command.
 var neighbour = sync.OnceValues(func() (string, error) {
@@ -27,11 +28,15 @@ var neighbour = sync.OnceValues(func() (string, error) {
 	if info, err := os.Stat(*otherRelease); err == nil && info.Mode().IsRegular() {
 		return filepath.Abs(*otherRelease)
 	}
+	commit, err := releases.Commit(root, *otherRelease)
+	if err != nil {
+		return "", err
+	}
 	sources := filepath.Join(scratch, "neighbour")
 	if err := os.Mkdir(sources, 0o700); err != nil {
 		return "", err
 	}
-	if err := quietly(root, "git", "archive", "--format=tar", "--output="+sources+".tar", *otherRelease); err != nil {
+	if err := quietly(root, "git", "archive", "--format=tar", "--output="+sources+".tar", commit); err != nil {
 		return "", err
 	}
 	if err := quietly(sources, "tar", "-xf", sources+".tar"); err != nil {

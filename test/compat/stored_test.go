@@ -280,10 +280,10 @@ func TestAStoreKeepsTheKindOfABucket(t *testing.T) {
 	require.NoError(t, cluster.Close(t.Context()))
 }
 
-// The archive has the store of the session d72830a.
+// The archive has the store of the session 0.3.
 func TestAutoFailoverSettingsAreKept(t *testing.T) {
 	t.Parallel()
-	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/d72830a.tar.gz"), "store.db"))
+	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/0.3.tar.gz"), "store.db"))
 	require.NoError(t, err)
 	defer kept.Close()
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{

@@ -77,9 +77,9 @@ func TestAllFirstMachinesAreLostAndReplaced(t *testing.T) {
 // newReleased follows the tutorial with an earlier release.
 func newReleased(t *testing.T) *busy {
 	s := newSite(t, 3)
-	release := filepath.Join(lab, releases[t.Name()]+".deb")
+	release := filepath.Join(lab, firstRelease[t.Name()]+".deb")
 	s.run(`dpkg-deb --extract "$2" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab, release)
-	for _, h := range s.hosts { // 0738cc3 came without etcd
+	for _, h := range s.hosts { // release 0.4 came without etcd
 		s.run(`cp "$3" "$2/root/root/release.deb"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir, release)
 		h.run("dpkg -i release.deb")
 		if *engine != "" { // its units forbid calls that a real engine makes when it starts

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"github.com/shearpin/shearpin/test/support/releases"
 )
 
 var (
@@ -63,12 +65,16 @@ func runIsolated() (err error) {
 		return err
 	}
 	pattern, _, _ := strings.Cut(flag.Lookup("test.run").Value.String(), "/")
-	for test, commit := range releases {
+	for test, version := range firstRelease {
 		if selected, err := regexp.MatchString(pattern, test); !selected && err == nil {
 			continue
 		}
-		given := map[string]string{lastRelease: *releaseDeb}[commit]
-		if err := script(prepareRelease, "LAB="+dir, "COMMIT="+commit, "DEB="+given); err != nil {
+		commit, err := releases.Commit("../..", version)
+		if err != nil {
+			return err
+		}
+		given := map[string]string{lastRelease: *releaseDeb}[version]
+		if err := script(prepareRelease, "LAB="+dir, "VERSION="+version, "COMMIT="+commit, "DEB="+given); err != nil {
 			return err
 		}
 	}
@@ -79,12 +85,12 @@ func runIsolated() (err error) {
 	return isolated.Run()
 }
 
-const lastRelease = "6da424b9"
+const lastRelease = "0.6"
 
-// releases has the earlier release that a test begins with. It takes long to build, so that is only done if -run selects the test.
-var releases = map[string]string{
+// firstRelease has the earlier release that a test begins with. It takes long to build, so that is only done if -run selects the test.
+var firstRelease = map[string]string{
 	"TestTheLastReleaseIsRestartedAndUpgraded":   lastRelease,
-	"TestAClusterOfFormat1IsUpgradedAndReplaced": "0738cc3",
+	"TestAClusterOfFormat1IsUpgradedAndReplaced": "0.4",
 }
 
 // script runs a shell script. Its output is only kept if it fails.
@@ -126,7 +132,7 @@ if [ -z "$DEB" ]; then
   git -C ../.. archive "$COMMIT" | tar -x -C "$LAB/$COMMIT"
   DEB=$(DEB_VERSION=0~0 bash "$LAB/$COMMIT/rebalance/cmd/shearpin/packaging/debian/build" "$LAB/$COMMIT")
 fi
-cp "$DEB" "$LAB/$COMMIT.deb"
+cp "$DEB" "$LAB/$VERSION.deb"
 `
 
 // isolate sets up the operator's machine. Host N is 10.0.0.N, and also fd00::N under the name hN.test. nspawn needs the unified control groups.

@@ -204,8 +204,8 @@ func TestANodeWithAnEphemeralBucketMayMove(t *testing.T) {
 	})
 }
 
-// asOf6da424b9 reopens the manager with the settings that 6da424b9 stored for a bucket which it had found on the engines.
-func (c *cluster) asOf6da424b9(meanwhile func()) {
+// reopenAsRelease06 reopens the manager with the settings that release 0.6 stored for a bucket which it had found on the engines.
+func (c *cluster) reopenAsRelease06(meanwhile func()) {
 	require.NoError(c.t, c.manager.Close(c.t.Context()))
 	const settings = `{"Name":"b","VBuckets":1,"Replicas":1,"QuotaBytes":268435456,"Directory":"data"}`
 	for key, value := range map[string]string{"schema": "1", "bucket-config/b": settings} {
@@ -222,7 +222,7 @@ func (c *cluster) asOf6da424b9(meanwhile func()) {
 func TestTheKindThatAnOlderReleaseIgnoredIsLearned(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
-		c.asOf6da424b9(func() {})
+		c.reopenAsRelease06(func() {})
 		assert.Equal(t, "6", c.stored("schema"))
 		c.restart("n0")
 		c.requireKind("ephemeral", "fail_new_data")
@@ -233,7 +233,7 @@ func TestTheKindThatAnOlderReleaseIgnoredIsLearned(t *testing.T) {
 func TestEnginesThatDisagreeAboutTheKindAreReported(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
-		c.asOf6da424b9(func() {
+		c.reopenAsRelease06(func() {
 			c.stop("n1")
 			c.start("n1")
 		})

@@ -69,7 +69,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	}
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), config.ExpiryMetric(file.Expiries))
-	options.Metrics, options.Release = registry, thisBuild().release()
+	options.Metrics = registry
 	path, private := transport.Socket(file.Listen)
 	if private {
 		ctx, cancel := context.WithCancel(context.Background())

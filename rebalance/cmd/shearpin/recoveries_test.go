@@ -147,7 +147,7 @@ func (d *drill) inStore(f func(s store.Store)) {
 	f(s)
 }
 
-// An adoption by 6da424b9 has left such a store behind.
+// An adoption by release 0.6 has left such a store behind.
 func TestRecoveryIsAdvisedIfTheEnginesUseAnotherDirectory(t *testing.T) {
 	d := inDrill(t, 2, "--directory actual")
 	want := d.fill("orders", defaultCollection, "k", 20, 8)
@@ -224,10 +224,10 @@ func TestRecoveryOntoFewerNodesChecksForRoomFirst(t *testing.T) {
 	d.requireDocuments("orders", want)
 }
 
-// testdata/6da424b9 was written by that release. Never change it.
+// testdata/0.6 was written by that release. Never change it.
 func TestRecoveryFromAFolderOfAnOlderRelease(t *testing.T) {
 	d := inDrill(t, 2, "")
-	require.NoError(t, os.CopyFS(d.backups, os.DirFS("internal/clusterbackup/testdata/6da424b9")))
+	require.NoError(t, os.CopyFS(d.backups, os.DirFS("internal/clusterbackup/testdata/0.6")))
 	d.run("backup check %s", d.backups)
 	assert.Contains(t, d.run("backup restore-cluster %s", d.backups), "restored 5 documents from backup 2")
 	d.requireDocuments("orders", map[place]version{{"carts", "k2"}: {value: "vvvvvvvv"}, {defaultCollection, "k1"}: {value: "vvvvvvvv"}})
@@ -321,7 +321,7 @@ func TestRecoveryFindsNoRecordsOfDeletedBuckets(t *testing.T) {
 	d.stopManager()
 	d.inStore(func(s store.Store) {
 		requireOnlyStock(s)
-		for _, key := range []string{"balanced/older", "diverged/older", "gaps/older", "gaps/older/unreadable"} { // as 6da424b9 leaves them
+		for _, key := range []string{"balanced/older", "diverged/older", "gaps/older", "gaps/older/unreadable"} { // as release 0.6 leaves them
 			_, err := s.CompareAndSet(t.Context(), key, []byte("{}"), 0)
 			require.NoError(t, err)
 		}

@@ -1,16 +1,17 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"regexp"
 	"runtime/debug"
 	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 )
 
 // build describes this program's source, as recorded by the go command.
 type build struct {
-	version, commit string
+	commit string
 	// date is the commit's date, so that builds are reproducible.
 	date     time.Time
 	modified bool
@@ -25,9 +26,9 @@ func thisBuild() build {
 }
 
 func buildOf(info *debug.BuildInfo) build {
-	b := build{version: info.Main.Version}
+	var b build
 	// After go install, the commit is only known from the pseudo-version.
-	if found := regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})`).FindStringSubmatch(b.version); found != nil {
+	if found := regexp.MustCompile(`[-.](\d{14})-([0-9a-f]{12})`).FindStringSubmatch(info.Main.Version); found != nil {
 		b.date, _ = time.Parse("20060102150405", found[1]) // on error, the date stays unknown
 		b.commit = found[2]
 	}
@@ -44,15 +45,12 @@ func buildOf(info *debug.BuildInfo) build {
 	return b
 }
 
-// release names the program and its version, for managers that show their agents.
-func (b build) release() string { return "shearpin " + cmp.Or(b.version, "(unknown version)") }
-
 // String is what --version prints.
 func (b build) String() string {
 	if b.commit == "" {
-		return b.release() + ", commit unknown: it is only recorded by go build in a git clone"
+		return release.Name
 	}
-	text := fmt.Sprintf("%s, commit %s of %s", b.release(), b.commit, b.date.UTC().Format(time.DateOnly))
+	text := fmt.Sprintf("%s, commit %s of %s", release.Name, b.commit, b.date.UTC().Format(time.DateOnly))
 	if b.modified {
 		text += ", with changes"
 	}

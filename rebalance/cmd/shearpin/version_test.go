@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 )
 
 func TestTheVersionShowsCommitAndDate(t *testing.T) {
@@ -12,12 +14,12 @@ func TestTheVersionShowsCommitAndDate(t *testing.T) {
 		{Key: "vcs.revision", Value: "0123456789abcdef0123"}, {Key: "vcs.time", Value: "2026-03-04T05:06:07Z"}, {Key: "vcs.modified", Value: "true"},
 	}
 	for want, info := range map[string]*debug.BuildInfo{
-		"shearpin v1.2.0+dirty, commit 0123456789ab of 2026-03-04, with changes": {Main: debug.Module{Version: "v1.2.0+dirty"}, Settings: noted},
-		"shearpin v0.0.0-20260102030405-abcdef012345, commit abcdef012345 of 2026-01-02": {
+		", commit 0123456789ab of 2026-03-04, with changes": {Main: debug.Module{Version: "v1.2.0+dirty"}, Settings: noted},
+		", commit abcdef012345 of 2026-01-02": {
 			Main: debug.Module{Version: "v0.0.0-20260102030405-abcdef012345"},
 		},
-		"shearpin (devel), commit unknown: it is only recorded by go build in a git clone": {Main: debug.Module{Version: "(devel)"}},
+		"": {Main: debug.Module{Version: "(devel)"}},
 	} {
-		assert.Equal(t, want, buildOf(info).String())
+		assert.Equal(t, "shearpin "+release.Version+want, buildOf(info).String())
 	}
 }

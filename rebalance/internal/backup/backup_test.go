@@ -104,10 +104,10 @@ func TestTheFirstFormatCanBeRead(t *testing.T) {
 	})
 }
 
-// testdata/fb2e5ac9 was written by that release from an engine 8.0.1. Never change it.
+// testdata/0.5 was written by that release from an engine 8.0.1. Never change it.
 func TestAFolderOfTheLastReleaseIsRestored(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.folder = "testdata/fb2e5ac9"
+		w.folder = "testdata/0.5"
 		assert.Equal(w, []string{"1 complete", "2 complete"}, w.states())
 		want := backup.Restored{Backup: 2, Restored: 5, Skipped: backup.Skipped{Deleted: 1}, Collections: []string{"_default.items"}}
 		assert.Equal(w, want, w.restore(backup.Source{}, "copy", backup.Policy{}))
@@ -115,7 +115,7 @@ func TestAFolderOfTheLastReleaseIsRestored(t *testing.T) {
 }
 
 // limitedLater is a folder whose collection carts got a maxTTL after its three documents, which never expire, had been written.
-const limitedLater = "../../cmd/shearpin/internal/clusterbackup/testdata/6da424b9/buckets/orders"
+const limitedLater = "../../cmd/shearpin/internal/clusterbackup/testdata/0.6/buckets/orders"
 
 func TestEnginesThatCannotChangeAMaxTTLKeepTheDocuments(t *testing.T) {
 	t.Parallel()

@@ -27,6 +27,7 @@ type index struct {
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	VBuckets []vbucket       `json:"vbuckets"`
 	// Emptied lists, in order, the vbuckets that had lost all documents, and whose loss had not been acknowledged at the end.
+	// Backups from before 0.7 lack it.
 	Emptied []uint16 `json:"emptied,omitempty"`
 }
 

@@ -193,7 +193,7 @@ func TestShowEscapesControlCharacters(t *testing.T) {
 	})
 }
 
-// testdata/unnamed was saved by fb2e5ac9 from a node that had lost its manifest. Never change it.
+// testdata/unnamed was saved by release 0.5 from a node that had lost its manifest. Never change it.
 func TestDocumentsOfUnknownCollectionsAreNotSkipped(t *testing.T) {
 	from := backup.Source{Folder: "testdata/unnamed"}
 	assert.Equal(t, map[string]string{"plain": "_default._default", "item": "_unknown.8"}, collectionsOf(show(t, from)))

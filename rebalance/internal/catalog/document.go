@@ -22,6 +22,10 @@ const (
 )
 
 // ClusterDocument is only changed by [Members.Change].
+//
+// Older releases drop the fields that they don't know. Release 0.6 added healing.leaving and a
+// pending return's known; 0.7 added restoring.folder, former_engines and old_streams; 0.8 added
+// failbacks, crashes, emptied and awaits_rebuild.
 type ClusterDocument struct {
 	Schema  int              `json:"schema"`
 	Members []cluster.Member `json:"members"`

@@ -69,7 +69,7 @@ type Memory struct {
 	// Accepted grows with each change to an active copy. Refused counts the requests that failed for lack of memory, including reads from disk
 	// and changes from replications.
 	Accepted, Refused uint64 `json:",omitempty"`
-	// Attempted counts the clients' writes, whether they succeeded or not. Agents of 6da424b9 don't report it.
+	// Attempted counts the clients' writes, whether they succeeded or not. Agents of release 0.6 don't report it.
 	Attempted *uint64 `json:",omitempty"`
 }
 

@@ -70,7 +70,7 @@
 // A copy of an ephemeral bucket is missing after any restart. That never counts as a clean stop, and the copy has forgotten everything until it has
 // been built again. So its worker may report all that it has as persisted, because it can't lose only a part of it.
 //
-// Loads have no ID if their agent is of 6da424b9, or was when they began. Such a load counts as the same while it admits clients, and as a
+// Loads have no ID if their agent is of release 0.6, or was when they began. Such a load counts as the same while it admits clients, and as a
 // new one at each poll that finds it refusing them. Its copies are never called unadmitted.
 //
 // # What engines do

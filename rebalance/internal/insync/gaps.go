@@ -265,7 +265,7 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 }
 
 // reached reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
-// A replica on a restarted node only counts once the node admits clients, because an agent of 6da424b9 restores its stream earlier.
+// A replica on a restarted node only counts once the node admits clients, because an agent of release 0.6 restores its stream earlier.
 func (t *Tracker) reached(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]

@@ -13,6 +13,9 @@ import (
 )
 
 // record is the stored form of [facts].
+//
+// Release 0.6 added voters_epoch, departed and emptied; 0.7 added load, addr and unadmitted; 0.8
+// added refused, undecided and branched. Older releases drop them.
 type record struct {
 	Schema int       `json:"schema"`
 	UUID   string    `json:"uuid"`
@@ -30,7 +33,7 @@ type record struct {
 
 type nodeRecord struct {
 	trace
-	// Load is nil if 6da424b9 has written the record.
+	// Load is nil if release 0.6 has written the record.
 	Load       *load             `json:"load,omitempty"`
 	Unadmitted map[uint16]uint64 `json:"unadmitted,omitempty"`
 	Until      time.Time         `json:"until,omitzero"`

@@ -25,11 +25,11 @@ func TestAnExclusionByAnOlderReleaseProvesNothing(t *testing.T) {
 	}{
 		"n0 is excluded":                      {"excluded.json", 7, full, true, ""},
 		"an older release has led since":      {"excluded.json", 8, full, false, ""},
-		"fb2e5ac9 has excluded n0":            {"fb2e5ac9.json", 7, full, false, ""},
-		"0738cc3 has sealed n0":               {"0738cc3.json", 7, full, false, ""},
+		"0.5 has excluded n0":                 {"0.5.json", 7, full, false, ""},
+		"0.4 has sealed n0":                   {"0.4.json", 7, full, false, ""},
 		"n0 is out of the chain":              {"excluded.json", 7, short, true, ""},
 		"n0 has yet to be proved out":         {"departed.json", 7, short, false, "n0 may have confirmed"},
-		"fb2e5ac9 has failed over n0":         {"fb2e5ac9.json", 7, short, false, "an older release"},
+		"0.5 has failed over n0":              {"0.5.json", 7, short, false, "an older release"},
 		"an older release may have done that": {"excluded.json", 8, short, false, "an older release"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -34,7 +34,7 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 	}
 }
 
-// pruneUnadmitted forgets the copies that are gone, and those that are in use: an operator may have promoted one, and an agent of 6da424b9 restores
+// pruneUnadmitted forgets the copies that are gone, and those that are in use: an operator may have promoted one, and an agent of release 0.6 restores
 // streams without waiting for an admission.
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {

@@ -22,6 +22,7 @@ import (
 // saver implements [diverged.Saver]. Changes are saved by the node's agent on its machine, or by the manager if the node has no agent.
 type saver struct{ parts *Parts }
 
+// marks is the store's record diverged/BUCKET, which was added in 0.5.
 func (s saver) marks(bucket string) *catalog.Kept[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }

@@ -368,8 +368,8 @@ type unfinished struct {
 	Buckets  []string `json:"buckets,omitempty"`
 	Graceful []string `json:"graceful,omitempty"`
 	Remove   []string `json:"remove,omitempty"`
-	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager that doesn't know
-	// these fields rebalances over Keep, which are the same nodes.
+	// RebuildOnly is as in the request, and Leaving as in [planner.Avoid]. A manager before 0.8 ignores
+	// these fields and rebalances over Keep, which are the same nodes.
 	RebuildOnly bool     `json:"rebuild_only,omitempty"`
 	Leaving     []string `json:"leaving,omitempty"`
 	// Targets are the maps to move to, by bucket, if they have been decided.

@@ -52,7 +52,7 @@ type model struct {
 	now      time.Time
 	nodes    [4]engineNode
 	branches uint64
-	// oldAgents are those of 6da424b9: they report no load IDs, and restore streams before their nodes admit clients.
+	// oldAgents are those of release 0.6: they report no load IDs, and restore streams before their nodes admit clients.
 	oldAgents bool
 
 	chain   vbmap.Chain

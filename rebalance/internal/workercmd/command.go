@@ -291,7 +291,7 @@ type Copies struct {
 	Silent map[string]time.Duration `json:"silent,omitempty"`
 	// Admits means that clients are let in.
 	Admits bool `json:"admits"`
-	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of 6da424b9, or the load is from that time.
+	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of release 0.6, or the load is from that time.
 	Load string `json:"load,omitempty"`
 	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are let in.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`

@@ -506,7 +506,7 @@ func TestOneCommitMayChangeAKeyTwice(t *testing.T) {
 
 // The file has etcd's keys and values as the release wrote them.
 func TestDataOfAnEarlierReleaseIsRead(t *testing.T) {
-	text, err := os.ReadFile("testdata/d72830a.json")
+	text, err := os.ReadFile("testdata/0.3.json")
 	require.NoError(t, err)
 	var stored map[string][]byte
 	require.NoError(t, json.Unmarshal(text, &stored))

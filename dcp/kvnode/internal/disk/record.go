@@ -12,7 +12,7 @@ import (
 const (
 	recordVersion = 1
 	// recordWithCollections is the version of the header of a vbucket that has more than the default collection. The layout is the same,
-	// but versions of this program that would overlook the others must not open it.
+	// but release 0.1 would overlook the others, and must not open it.
 	recordWithCollections = 2
 	// Prefix is the number of bytes that [Seal] fills in.
 	Prefix = 1 + crc32.Size

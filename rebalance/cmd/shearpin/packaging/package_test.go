@@ -103,8 +103,11 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 	assert.Subset(t, files(), []string{
 		"lib/systemd/system/shearpin-agent.service", "lib/systemd/system/shearpin-backup@.timer", "usr/share/doc/shearpin/runbooks.md", "usr/share/shearpin/alerts.yaml",
 	})
-	assert.Contains(t, run(t, filepath.Join(root, "usr/bin/shearpin"), "--version"), "commit")
-	dpkg("--install", deb) // as an upgrade
+	version := strings.TrimSpace(run(t, "dpkg-deb", "--field", deb, "Version"))
+	release, _, _ := strings.Cut(version, "+")
+	assert.Contains(t, run(t, filepath.Join(root, "usr/bin/shearpin"), "--version"), "shearpin "+release)
+	run(t, "dpkg", "--compare-versions", version, "gt", "0~git99991231235959.unknown") // any package before 0.8
+	dpkg("--install", deb)                                                             // as an upgrade
 	dpkg("--purge", "shearpin")
 	assert.Equal(t, before, files())
 

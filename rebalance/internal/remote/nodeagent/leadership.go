@@ -16,7 +16,7 @@ type leader struct {
 	Term    wire.Term `json:"term,omitzero"`
 	Manager string    `json:"manager,omitempty"`
 	// Left has the abbreviated UUIDs of the clusters from which the node was taken over, with spaces between them. One recovery changes the UUID
-	// once for each bucket.
+	// once for each bucket. Agents before 0.7 drop this field.
 	Left string `json:"left,omitempty"`
 }
 

@@ -188,7 +188,7 @@ func (j *Job) fetchSettings(ctx context.Context) (s *settings, storeBackup []byt
 func settingsIn(status client.Status) *settings {
 	s := &settings{Cluster: status.Cluster, Saved: time.Now().UTC()}
 	for _, b := range status.Buckets {
-		if b.Kind == cluster.Persistent { // the default, which a manager of 6da424b9 would refuse as an unknown field
+		if b.Kind == cluster.Persistent { // the default, which a manager of release 0.6 would refuse as an unknown field
 			b.Kind = ""
 		}
 		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Backend: b.Backend, Bucket: client.Bucket{

@@ -105,7 +105,7 @@ func (j *Job) mark(ctx context.Context, mark cluster.Restoring) (err error) {
 		return err
 	}
 	err = j.Manager.SetRestoring(ctx, mark)
-	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest { // a manager of 6da424b9 refuses the field
+	if refused, ok := errors.AsType[*client.Problem](err); ok && refused.Code == client.CodeBadRequest { // a manager of release 0.6 refuses the field
 		mark.Folder = ""
 		return j.Manager.SetRestoring(ctx, mark)
 	}

@@ -43,9 +43,9 @@ func TestStatusSaysWhatIsWrong(t *testing.T) {
 	}
 	s.Buckets[0].Held = append(s.Buckets[0].Held, rebalance.HeldVBucket{VB: 17, Kind: rebalance.HeldLost, Reason: "vb 17 has no copy"})
 	var out strings.Builder
-	New(&out, false).Status(client.Status{Status: s})
+	New(&out, false).Status(client.Status{Status: s, Release: "shearpin 0.8"})
 	assert.Equal(t, `State    idle
-Cluster  
+Cluster   (version 0.8)
 NODE  ADDRESS  GROUP  MEMBERSHIP   STATE            MEMORY          DISK               ENGINE  SINCE
 n2    h2:1     g      active       down, no bucket  -               -                  -       -
 n1    h1:1     -      active       up               1 MiB of 2 MiB  5 MiB, 3 GiB free  8.0.1   -

@@ -20,7 +20,7 @@ import (
 // That is why only a start closes a bucket: no connection is open then.
 
 // gate says which buckets applications may select. It is kept in the keeper's entry of privilegesFile, where the engine ignores it, so that it always
-// describes that file. Release 6da424b9 drops it when it writes the file, and opens all buckets.
+// describes that file. Release 0.6 drops it when it writes the file, and opens all buckets.
 type gate struct {
 	// Start differs for each start of the engine that closed buckets.
 	Start string `json:"start,omitempty"`

@@ -176,7 +176,7 @@ func TestAnOpenBucketStaysOpenWhileItsWritesAreBlocked(t *testing.T) {
 	assert.ErrorIs(t, err, mcbp.StatusTemporaryFailure)
 }
 
-// Release 6da424b9 writes the privileges without a gate. Applications may be connected by the time that the agent is upgraded again.
+// Release 0.6 writes the privileges without a gate. Applications may be connected by the time that the agent is upgraded again.
 func TestBucketsThatAnOlderAgentHasOpenedStayOpen(t *testing.T) {
 	g := startGated(t)
 	require.NoError(t, os.WriteFile(g.path(privilegesFile), []byte(`{

@@ -21,6 +21,7 @@ import (
 )
 
 // Lost is the store's record of the last recovery. It is written once the lost nodes have been failed over.
+// Releases before 0.6 ignore it.
 type Lost struct {
 	Nodes []rebalance.Node `json:"nodes"`
 	// WatchUntil is when managers stop probing their addresses, because other machines may get them.

@@ -12,6 +12,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 )
 
 // configuration is the manager's file as it was last accepted, and the outcome of later reloads.
@@ -64,7 +65,7 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	if m.isCreating() {
 		is.Differences = slices.DeleteFunc(is.Differences, missingBucket)
 	}
-	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().withAge()}, err
+	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().withAge(), Release: release.Name}, err
 }
 
 // Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. A file with mistakes changes nothing; the

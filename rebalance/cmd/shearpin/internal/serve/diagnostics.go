@@ -23,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/collect"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/util/release"
 	"github.com/shearpin/shearpin/supervisor"
 )
 
@@ -83,7 +84,8 @@ func Version(w io.Writer) error {
 	if !ok {
 		return errors.New("this program was built without version information")
 	}
-	_, err := fmt.Fprintf(w, "%s/%s, %d processors, %s\n%s", runtime.GOOS, runtime.GOARCH, runtime.GOMAXPROCS(0), time.Now().Format(time.RFC3339), info)
+	_, err := fmt.Fprintf(w, "%s, %s/%s, %d processors, %s\n%s",
+		release.Name, runtime.GOOS, runtime.GOARCH, runtime.GOMAXPROCS(0), time.Now().Format(time.RFC3339), info)
 	return err
 }
 

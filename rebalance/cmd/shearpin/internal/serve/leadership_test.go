@@ -256,7 +256,7 @@ func TestAnEphemeralBucketIsRefusedWhileAStandbyCouldNotOpenTheStore(t *testing.
 		require.NoError(t, err)
 	}
 	key := []byte("/shearpin/test/standbys/old")
-	change(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(`{"name":"m3"}`)}}}) // as 6da424b9 does
+	change(&pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: key, Value: []byte(`{"name":"m3"}`)}}}) // as release 0.6 does
 
 	sessions := client.Bucket{Name: "sessions", VBuckets: 4, Replicas: new(0), Kind: rebalance.Ephemeral}
 	_, err := api.CreateBucket(t.Context(), sessions)

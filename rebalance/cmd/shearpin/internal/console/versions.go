@@ -1,0 +1,43 @@
+package console
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/client"
+)
+
+// versions returns the manager's version, followed by those of the agents that differ. An agent that
+// isn't connected is left out, because it may have been upgraded since it last reported.
+func versions(s client.Status) string {
+	text := versionOf(s.Release)
+	others := map[string][]string{}
+	for _, n := range s.Nodes {
+		if n.Agent == nil || n.Agent.State != rebalance.AgentConnected {
+			continue
+		}
+		if version := versionOf(n.Agent.Release); version != text {
+			others[version] = append(others[version], n.Node)
+		}
+	}
+	for _, version := range slices.Sorted(maps.Keys(others)) {
+		agents := "agent on " + strings.Join(others[version], ", ")
+		if len(others[version]) > namedNodes {
+			agents = fmt.Sprintf("%d agents", len(others[version]))
+		}
+		text += fmt.Sprintf("; %s: %s", agents, version)
+	}
+	return text
+}
+
+// versionOf shortens a reported release. Before 0.8, managers reported nothing, and agents the
+// placeholder or pseudo-version that the go command had recorded.
+func versionOf(release string) string {
+	if release == "" || strings.HasPrefix(release, "shearpin (") || strings.HasPrefix(release, "shearpin v0.0.0-") {
+		return "0.7 or older"
+	}
+	return strings.TrimPrefix(release, "shearpin ")
+}
