@@ -113,6 +113,9 @@ type BucketRebalanceStarted = cluster.BucketRebalanceStarted
 // BucketReport says what a rebalance did with one bucket. See [cluster.BucketReport].
 type BucketReport = cluster.BucketReport
 
+// BucketSettings are a bucket's rules for documents and writes. See [cluster.BucketSettings].
+type BucketSettings = cluster.BucketSettings
+
 // BucketSizeError means that a node has a bucket of the same name with too few vbuckets. See
 // [cluster.BucketSizeError].
 type BucketSizeError = cluster.BucketSizeError
@@ -268,6 +271,10 @@ type Knowledge = cluster.Knowledge
 // Leftovers means that a bucket still differed from its map at the end of a rebalance. See
 // [cluster.Leftovers].
 type Leftovers = cluster.Leftovers
+
+// Lifetime is a whole number of seconds, written as for [time.ParseDuration] or in days: "90m",
+// "30d". See [cluster.Lifetime].
+type Lifetime = cluster.Lifetime
 
 // LoggedEvent is an entry of a cluster's event log. See [cluster.LoggedEvent].
 type LoggedEvent = cluster.LoggedEvent
@@ -730,20 +737,21 @@ const (
 
 // Sentinel errors and other variables. Package [cluster] explains them under the same names.
 var (
-	ErrClosed           = cluster.ErrClosed
-	ErrFailoverRunning  = cluster.ErrFailoverRunning
-	ErrInterrupted      = cluster.ErrInterrupted
-	ErrInvalidSetting   = cluster.ErrInvalidSetting
-	ErrMapChanged       = cluster.ErrMapChanged
-	ErrMembersChanging  = cluster.ErrMembersChanging
-	ErrMoveAborted      = cluster.ErrMoveAborted
-	ErrNoNodesLeft      = cluster.ErrNoNodesLeft
-	ErrNoPublishedMap   = cluster.ErrNoPublishedMap
-	ErrNoReport         = cluster.ErrNoReport
-	ErrNotMoving        = cluster.ErrNotMoving
-	ErrNotRunning       = cluster.ErrNotRunning
-	ErrRebalanceRunning = cluster.ErrRebalanceRunning
-	ErrStopped          = cluster.ErrStopped
-	ErrSwitchBegun      = cluster.ErrSwitchBegun
-	ErrUnknownNode      = cluster.ErrUnknownNode
+	ErrClosed             = cluster.ErrClosed
+	ErrExpiryNotConfirmed = cluster.ErrExpiryNotConfirmed
+	ErrFailoverRunning    = cluster.ErrFailoverRunning
+	ErrInterrupted        = cluster.ErrInterrupted
+	ErrInvalidSetting     = cluster.ErrInvalidSetting
+	ErrMapChanged         = cluster.ErrMapChanged
+	ErrMembersChanging    = cluster.ErrMembersChanging
+	ErrMoveAborted        = cluster.ErrMoveAborted
+	ErrNoNodesLeft        = cluster.ErrNoNodesLeft
+	ErrNoPublishedMap     = cluster.ErrNoPublishedMap
+	ErrNoReport           = cluster.ErrNoReport
+	ErrNotMoving          = cluster.ErrNotMoving
+	ErrNotRunning         = cluster.ErrNotRunning
+	ErrRebalanceRunning   = cluster.ErrRebalanceRunning
+	ErrStopped            = cluster.ErrStopped
+	ErrSwitchBegun        = cluster.ErrSwitchBegun
+	ErrUnknownNode        = cluster.ErrUnknownNode
 )

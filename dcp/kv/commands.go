@@ -168,9 +168,15 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 // SetQuota changes the memory quota of the selected bucket, in bytes. The change lasts until the bucket is created again. Engines free memory before
 // a lower quota takes effect.
 func (c *Client) SetQuota(ctx context.Context, bytes int64) error {
+	return c.SetParam(ctx, "max_size", strconv.FormatInt(bytes, 10))
+}
+
+// SetParam changes a parameter of the selected bucket until the bucket is created again. The key must
+// be in the engine's category "flush", as most are.
+func (c *Client) SetParam(ctx context.Context, key, value string) error {
 	const flush = 1 // the category of the setting
 	_, err := c.request(ctx, &mcbp.Packet{
-		Opcode: mcbp.OpSetParam, Extras: binary.BigEndian.AppendUint32(nil, flush), Key: []byte("max_size"), Value: strconv.AppendInt(nil, bytes, 10),
+		Opcode: mcbp.OpSetParam, Extras: binary.BigEndian.AppendUint32(nil, flush), Key: []byte(key), Value: []byte(value),
 	})
 	return err
 }

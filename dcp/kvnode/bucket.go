@@ -2,7 +2,6 @@ package kvnode
 
 import (
 	"encoding/base64"
-	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"iter"
@@ -61,6 +60,7 @@ type bucket struct {
 	// dbname is the directory that CREATE_BUCKET has named, if any. It is only reported: the file is always in the node's own directory.
 	dbname string
 	documentSettings
+	values atomic.Pointer[parameterValues]
 
 	operations operations
 
@@ -296,18 +296,15 @@ type bucketSettings struct {
 	// manifest lists the bucket's collections; nil if none was given. Engines 7.2 do not know it, and ignore it.
 	manifest *manifest
 	// dbname is where an engine would keep the bucket's files.
-	dbname string
+	dbname     string
+	parameters map[string]string
 	documentSettings
 }
 
 // documentSettings are a bucket's rules for what clients store.
 type documentSettings struct {
-	// MaxTTL limits the expiry of documents whose collection has no limit of its own, in seconds; 0 means no limit.
-	MaxTTL uint32 `json:"max_ttl,omitempty"`
 	// MaxItem is the size of the largest value, in bytes; 0 for the usual limit.
 	MaxItem int `json:"max_item_size,omitempty"`
-	// Inflate stores compressed values uncompressed.
-	Inflate bool `json:"inflate,omitempty"`
 	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps all documents in memory anyway.
 	FullEviction bool `json:"full_eviction,omitempty"`
 	// FullPolicy is what an engine would do when an ephemeral bucket is full. The node only reports it, and always refuses writes.
@@ -319,11 +316,9 @@ type documentSettings struct {
 
 // bucketChoices are the values that engines accept for some settings. Not all make a difference here.
 var bucketChoices = map[string][]string{
-	"bucket_type":              {"persistent", "ephemeral"},
-	"compression_mode":         {"off", "passive", "active"},
-	"conflict_resolution_type": {"seqno", "lww"},
-	"ephemeral_full_policy":    {"auto_delete", "fail_new_data"},
-	"item_eviction_policy":     {"value_only", "full_eviction"},
+	"bucket_type":           {"persistent", "ephemeral"},
+	"ephemeral_full_policy": {"auto_delete", "fail_new_data"},
+	"item_eviction_policy":  {"value_only", "full_eviction"},
 }
 
 const defaultVBuckets = 1024
@@ -369,6 +364,12 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 		if choices, ok := bucketChoices[key]; ok && !slices.Contains(choices, value) {
 			return bucketSettings{}, false
 		}
+		if p, known := parameters[key]; known {
+			if !p.allows(value) {
+				return bucketSettings{}, false
+			}
+			s.parameters = withParameter(s.parameters, key, value)
+		}
 		var err error
 		switch key {
 		case "max_vbuckets":
@@ -381,16 +382,10 @@ func parseBucketConfig(config string) (bucketSettings, bool) {
 			var size uint64
 			size, err = strconv.ParseUint(value, 10, 62)
 			s.MaxItem = int(size)
-		case "compression_mode":
-			s.Inflate = value == "off"
 		case "item_eviction_policy":
 			s.FullEviction = value == "full_eviction"
 		case "ephemeral_full_policy":
 			s.FullPolicy = value
-		case "max_ttl":
-			var seconds uint64
-			seconds, err = strconv.ParseUint(value, 10, 31)
-			s.MaxTTL = uint32(seconds)
 		case "dbname":
 			s.dbname = value
 		case "bucket_type":
@@ -563,15 +558,4 @@ func (n *Node) SetQuota(bucket string, bytes int64) error {
 	}
 	b.quota.Store(bytes)
 	return nil
-}
-
-// setParam changes a setting until the bucket is next opened. Only the quota is supported.
-func (c *conn) setParam(b *bucket, f mcbp.Frame) *mcbp.Packet {
-	const flush = 1 // the category
-	quota, err := strconv.ParseInt(string(f.Value()), 10, 64)
-	if f.ExtrasLen() != 4 || binary.BigEndian.Uint32(f.Extras()) != flush || string(f.Key()) != "max_size" || err != nil || quota <= 0 || quota > maxQuota {
-		return c.answer(f, mcbp.StatusInvalid)
-	}
-	b.quota.Store(quota)
-	return c.answer(f, mcbp.StatusSuccess)
 }

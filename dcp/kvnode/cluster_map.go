@@ -348,11 +348,14 @@ func (b *bucket) replicated() mcbp.Status {
 
 // offer is like managed, for a manager that wants to create a bucket of this name. It changes nothing if there are documents: the manager may not want
 // them.
-func (b *bucket) offer() mcbp.Status {
+func (b *bucket) offer(given map[string]string) mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if b.alone == "" || b.warming() || !b.clearUnused() {
 		return mcbp.StatusSuccess
+	}
+	if status := b.saveParameters(given); status != mcbp.StatusSuccess {
+		return status
 	}
 	return b.endAlone(true)
 }

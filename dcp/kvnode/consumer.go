@@ -730,7 +730,7 @@ func (c *consumer) documentKey(v *vbucket, wire []byte) (string, mcbp.Status) {
 	return key, status
 }
 
-// document stores a version exactly as the producer has it.
+// document stores a version as the producer has it. As in engines, a maximum TTL applies again.
 func (c *consumer) document(s *passiveStream, wire []byte, it *item) mcbp.Status {
 	key, status := c.documentKey(s.vb, wire)
 	if status != mcbp.StatusSuccess {
@@ -746,6 +746,7 @@ func (c *consumer) document(s *passiveStream, wire []byte, it *item) mcbp.Status
 	if status := s.admits(it.seqno); status != mcbp.StatusSuccess {
 		return status
 	}
+	v.limitExpiry(it, v.bucket.node.opts.Now)
 	if it.kind == document {
 		v.put(it)
 	} else {

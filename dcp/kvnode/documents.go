@@ -157,12 +157,12 @@ func (v *vbucket) readVersion(key string, now time.Time, ifPending bool, get fun
 	return v.masked(it, now), mcbp.StatusSuccess
 }
 
-// accessToChange is like access for a write, and also returns the requested durability.
+// accessToChange is like access for a write, and also returns the required durability.
 func (c *conn) accessToChange(b *bucket, f mcbp.Frame) (v *vbucket, key string, durability *mcbp.Durability, status mcbp.Status) {
 	if durability, status = c.durabilityOf(); status == mcbp.StatusSuccess {
 		v, key, status = c.access(b, f)
 	}
-	return v, key, durability, status
+	return v, key, b.raiseDurability(durability, f.Opcode()), status
 }
 
 // storeExtras is the length of the extras of SET, ADD and REPLACE: flags and expiry.
@@ -192,7 +192,7 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 			return c.answer(f, status)
 		}
 		it.value = f.Value()
-		if b.Inflate {
+		if b.parameters().inflate {
 			it.value, _ = plain(it.value, it.datatype) // can't fail: judge has already decompressed it
 			it.datatype &^= mcbp.DatatypeSnappy
 		}
@@ -287,8 +287,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 	if v.backup {
 		return mcbp.StatusTemporaryFailure
 	}
-	at, known := v.open().find(collectionOf(it.key))
-	if !known { // it was dropped a moment ago
+	if !v.open().has(collectionOf(it.key)) { // it was dropped a moment ago
 		return mcbp.StatusUnknownCollection
 	}
 	if v.pending(it.key) != nil {
@@ -333,13 +332,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 			return status
 		}
 	}
-	if !it.deleted {
-		limit := v.open().collections[at].ttl
-		if !limit.set {
-			limit = maxTTL{true, v.bucket.MaxTTL}
-		}
-		it.expiry = limit.limit(it.expiry, now)
-	}
+	v.limitExpiry(it, func() time.Time { return now })
 	delete(v.locks, it.key)
 	it.rev = 1
 	if old != nil {

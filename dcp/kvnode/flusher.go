@@ -522,6 +522,7 @@ func (b *bucket) kind() string {
 // statConfig reports the bucket's configuration, as far as managers ask for it.
 func statConfig(b *bucket, s stats, _ []string) mcbp.Status {
 	s.storage(b)
+	s.parameters(b)
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
 	if b.ephemeral {
 		s.add("ep_ephemeral_full_policy", cmp.Or(b.FullPolicy, "auto_delete"))

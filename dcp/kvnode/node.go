@@ -591,6 +591,7 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	b.alone, b.admitsAtStart = s.Alone, s.BeganAlone && s.Traffic
 	b.shutOut.Store(s.BeganAlone && !s.Traffic)
 	b.documentSettings = s.documentSettings
+	b.useParameters(s.load())
 	b.flusher = newFlusher(b, file, n.pace)
 	b.warmup = newWarmup(file)
 	b.warmup.expected.Store(-1)
@@ -615,6 +616,7 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 		found.traffic.Store(created.traffic.Load())
 		found.shutOut.Store(found.shutOut.Load() && created.alone != "")
 		found.uuid, found.dbname, found.documentSettings = created.uuid, created.dbname, created.documentSettings
+		found.values.Store(created.values.Load())
 		if n.opts.Version != Version72 && created.alone == "" && found.alone == "" {
 			found.warmup.manifest = created.currentManifest()
 		}
@@ -633,6 +635,7 @@ type storedSettings struct {
 	Alone      string `json:"alone,omitempty"`
 	BeganAlone bool   `json:"began_alone,omitempty"`
 	documentSettings
+	storedParameters
 }
 
 // createFile creates a new bucket's file unless it is ephemeral, and starts flushing to it. If there is a damaged file of
@@ -655,6 +658,7 @@ func (b *bucket) createFile() error {
 	file, err := d.Create(b.name, storedSettings{
 		Name: b.name, VBuckets: len(b.vbs), Quota: b.quota.Load(), Traffic: b.traffic.Load(),
 		Alone: b.alone, BeganAlone: b.alone != "", documentSettings: b.documentSettings,
+		storedParameters: storeParameters(b.parameters().given),
 	}, manifest)
 	if err != nil {
 		return err

@@ -229,11 +229,12 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusNotStored)
 	}
 	b.uuid, b.dbname, b.ephemeral, b.documentSettings = settings.uuid, settings.dbname, settings.ephemeral, settings.documentSettings
+	b.useParameters(settings.parameters)
 	if c.node.opts.Version != Version72 {
 		b.manifest.Store(settings.manifest)
 	}
 	if old := c.node.bucket(b.name); old != nil {
-		if status := old.offer(); status != mcbp.StatusSuccess {
+		if status := old.offer(settings.parameters); status != mcbp.StatusSuccess {
 			return c.answer(f, status)
 		}
 	}

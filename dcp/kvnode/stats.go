@@ -312,7 +312,7 @@ func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
 	quota, used := uint64(b.quota.Load()), uint64(max(b.memory.Load(), 0))
 	s.addUint("ep_max_size", quota)
-	s.addUint("ep_max_ttl", uint64(b.MaxTTL))
+	s.parameters(b)
 	s.addUint("ep_mem_high_wat", quota*clientShare/100)
 	s.addUint("ep_kv_size", used)
 	s.addUint("mem_used", used)

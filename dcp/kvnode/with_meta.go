@@ -21,7 +21,7 @@ const (
 const metaExtras = 24
 
 const (
-	// metaAccept is only for buckets that resolve conflicts by time, which this node doesn't have.
+	// metaAccept is refused by buckets that resolve conflicts by revision. The others need it, or metaNewCAS.
 	metaAccept = 0x02
 	metaNewCAS = 0x04
 	// metaNoResolution has both options that skip conflict resolution.
@@ -41,10 +41,12 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		rev: binary.BigEndian.Uint64(x[8:]), cas: binary.BigEndian.Uint64(x[16:]),
 	}
 	section, body, status := it.split()
+	lww := b.parameters().lww
 	switch {
 	case status != mcbp.StatusSuccess && it.datatype&mcbp.DatatypeXattr != 0:
 		return c.answer(f, mcbp.StatusXattrInvalid)
-	case status != mcbp.StatusSuccess, options&metaAccept != 0, options&metaNewCAS != 0 && options&metaNoResolution == 0:
+	case status != mcbp.StatusSuccess, options&metaNewCAS != 0 && options&metaNoResolution == 0,
+		!lww && options&metaAccept != 0, lww && options&(metaAccept|metaNewCAS) == 0:
 		return c.answer(f, mcbp.StatusInvalid)
 	case f.Opcode() == opDelWithMeta && len(section) == 0: // engines would keep the old version's system attributes
 		return c.answer(f, mcbp.StatusNotSupported)
@@ -57,7 +59,7 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	case isJSON(body):
 		it.datatype |= mcbp.DatatypeJSON
 	}
-	if b.Inflate {
+	if b.parameters().inflate {
 		it.value, _ = plain(it.value, it.datatype) // can't fail: split has already decompressed it
 		it.datatype &^= mcbp.DatatypeSnappy
 	}
@@ -84,7 +86,7 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	switch {
 	case it.cas == 0 || it.cas == math.MaxUint64:
 		return 0, statusInvalidCAS
-	case old != nil && options&metaNoResolution == 0 && !it.beats(old), old != nil && op == opAddWithMeta && !old.deleted:
+	case old != nil && options&metaNoResolution == 0 && !it.beats(old, v.bucket.parameters().lww), old != nil && op == opAddWithMeta && !old.deleted:
 		return 0, mcbp.StatusKeyExists
 	case held != 0 && cas != held:
 		return 0, mcbp.StatusLocked
@@ -109,8 +111,12 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// beats reports whether a version wins conflict resolution. Revisions come first, so an older version can beat a newer one.
-func (it *item) beats(old *item) bool {
+// beats reports whether a version wins conflict resolution. Without lww, revisions come first,
+// so an older version can beat a newer one.
+func (it *item) beats(old *item, lww bool) bool {
+	if lww && it.cas != old.cas {
+		return it.cas > old.cas
+	}
 	return cmp.Or(
 		cmp.Compare(it.rev, old.rev), cmp.Compare(it.cas, old.cas), cmp.Compare(it.expiry, old.expiry), cmp.Compare(it.flags, old.flags),
 		cmp.Compare(it.datatype&mcbp.DatatypeXattr, old.datatype&mcbp.DatatypeXattr),

@@ -74,6 +74,10 @@ type Bucket struct {
 	Copy     cluster.CopyMethod `json:"copy,omitempty"`
 	// Kind is persistent or ephemeral. Without it, a bucket that engines have already keeps its kind, and a new one is persistent.
 	Kind cluster.BucketKind `json:"kind,omitempty"`
+	// Backend is empty for Couchstore, or magma, which is untested.
+	Backend string `json:"backend,omitempty"`
+
+	cluster.BucketSettings
 }
 
 // NewBucket is a bucket that was created.

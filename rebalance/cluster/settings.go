@@ -59,6 +59,8 @@ type BucketConfig struct {
 	// Backend is the storage back end of a persistent bucket, which cannot be changed later. Empty means Couchstore, unless engines have the bucket
 	// already. The only other one is "magma", which is untested.
 	Backend string `json:",omitempty"`
+
+	BucketSettings
 }
 
 // BucketKind says whether a bucket has files.
@@ -100,7 +102,7 @@ const (
 // ErrInvalidSetting means that a setting has an invalid value.
 var ErrInvalidSetting = errors.New("invalid setting")
 
-// BucketEdit describes the changes for rebalance.Cluster.EditBucket. Nil fields change nothing.
+// BucketEdit describes the changes for rebalance.Cluster.EditBucket. Nil and empty fields change nothing.
 type BucketEdit struct {
 	// Replicas is how many copies there should be besides the active, 0 to 3.
 	Replicas *int `json:"replicas,omitempty"`
@@ -110,6 +112,12 @@ type BucketEdit struct {
 	Compaction *BucketCompaction `json:"compaction,omitempty"`
 	// Copy is how later rebalances build new copies.
 	Copy *CopyMethod `json:"copy,omitempty"`
+	// Eviction chooses between the policies of engines that disagree, while the store has none.
+	Eviction Eviction `json:"eviction,omitempty"`
+
+	BucketSettings
+	// Confirm accepts that existing documents may expire because of a new or lower MaxTTL.
+	Confirm bool `json:"confirm,omitempty"`
 }
 
 // String says what changes.
@@ -127,7 +135,10 @@ func (e BucketEdit) String() string {
 	if e.Copy != nil {
 		changes = append(changes, "copy "+string(*e.Copy))
 	}
-	return strings.Join(changes, ", ")
+	if e.Eviction != "" {
+		changes = append(changes, "eviction "+string(e.Eviction))
+	}
+	return strings.Join(append(changes, e.describe()...), ", ")
 }
 
 // BucketChange is the result of changing a bucket.

@@ -88,6 +88,7 @@ type BucketStatus struct {
 	// Kind and Backend are as in [BucketConfig].
 	Kind    BucketKind `json:"kind,omitempty"`
 	Backend string     `json:"backend,omitempty"`
+	BucketSettings
 	// Servers are the nodes that hold the bucket now, including those that are joining or leaving.
 	Servers []string `json:"servers"`
 	// Map counts the vbuckets that lack an active or replicas, and the copies on each node.

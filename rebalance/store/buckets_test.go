@@ -326,10 +326,10 @@ func TestAStoreIsUntouchedUntilItsFirstBucketsExist(t *testing.T) {
 func TestAStoreOfAnotherVersionIsRefused(t *testing.T) {
 	memory := store.NewMemory()
 	defer memory.Close()
-	_, err := memory.CompareAndSet(t.Context(), "schema", []byte("7"), 0)
+	_, err := memory.CompareAndSet(t.Context(), "schema", []byte("8"), 0)
 	require.NoError(t, err)
 	_, err = store.NewBuckets(t.Context(), memory)
-	require.EqualError(t, err, `store: "schema" has schema version 7, this program supports 1 to 6`)
+	require.EqualError(t, err, `store: "schema" has schema version 8, this program supports 1 to 7`)
 	var schema *store.SchemaError
 	require.ErrorAs(t, err, &schema)
 }

@@ -25,10 +25,13 @@ const (
 	// bucketKindsFormat is the schema version of a store that has had an ephemeral or Magma bucket. Older programs would create a Couchstore bucket
 	// on engines that restart.
 	bucketKindsFormat = 6
+	// bucketSettingsFormat is the schema version of a store that has had a bucket with a maximum TTL,
+	// or another of the settings that came with 0.8. Older programs would reset them on engines that restart.
+	bucketSettingsFormat = 7
 )
 
 // supported reports whether a store's format is known. The later ones only add to the first.
-func supported(format uint64) bool { return format >= SchemaVersion && format <= bucketKindsFormat }
+func supported(format uint64) bool { return format >= SchemaVersion && format <= bucketSettingsFormat }
 
 // RequireAutoFailover prevents programs that don't support automatic failover from opening the store.
 func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
@@ -43,6 +46,12 @@ func (b *Buckets) RequireFullEviction(ctx context.Context) error {
 // RequireBucketKinds prevents programs that only support persistent Couchstore buckets from opening the store.
 func (b *Buckets) RequireBucketKinds(ctx context.Context) error {
 	return raiseCounter(ctx, b.store, schemaKey, bucketKindsFormat)
+}
+
+// RequireBucketSettings prevents programs older than 0.8, which would drop some settings of buckets,
+// from opening the store.
+func (b *Buckets) RequireBucketSettings(ctx context.Context) error {
+	return raiseCounter(ctx, b.store, schemaKey, bucketSettingsFormat)
 }
 
 // errUnfinished means that the store has entries, but no schema, which [Restore] writes last.
@@ -82,7 +91,7 @@ type SchemaError struct {
 func (e *SchemaError) Error() string {
 	supported := fmt.Sprint(SchemaVersion)
 	if e.Key == schemaKey { // the schema of the whole store
-		supported = fmt.Sprintf("%d to %d", SchemaVersion, bucketKindsFormat)
+		supported = fmt.Sprintf("%d to %d", SchemaVersion, bucketSettingsFormat)
 	}
 	return fmt.Sprintf("store: %q has schema version %d, this program supports %s", e.Key, e.Found, supported)
 }

@@ -99,4 +99,6 @@ type Standby struct {
 	Unfit string `json:"unfit,omitempty"`
 	// BucketKinds is false if the standby's release is too old to open a store that has had an ephemeral or Magma bucket.
 	BucketKinds bool `json:"bucket_kinds,omitempty"`
+	// BucketSettings is false if its release is older than 0.8: see [Buckets.RequireBucketSettings].
+	BucketSettings bool `json:"bucket_settings,omitempty"`
 }

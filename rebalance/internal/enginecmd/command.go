@@ -130,6 +130,7 @@ var Kinds = []Kind{
 	kind[DeleteEmpty]("delete_empty", replacesBucket),
 	kind[Unload]("unload", replacesBucket),
 	kind[SetQuota]("set_quota", changes),
+	kind[SetParam]("set_param", changes),
 	kind[Erase]("erase", replacesBucket),
 	kind[Admit]("admit", changes),
 	kind[Shut]("shut", changes),

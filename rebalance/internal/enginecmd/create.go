@@ -235,3 +235,18 @@ type SetQuota struct {
 func (c SetQuota) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, at.SetQuota(ctx, c.Bytes)
 }
+
+// SetParam changes a parameter of the bucket, as [kv.Client.SetParam] does. Since 0.8.
+type SetParam struct {
+	Key   string `json:"key"`
+	Value string `json:"value"`
+}
+
+// Do implements [Command].
+func (c SetParam) Do(ctx context.Context, at Engine) (none None, err error) {
+	client, err := at.Client(ctx)
+	if err != nil {
+		return none, err
+	}
+	return none, client.SetParam(ctx, c.Key, c.Value)
+}

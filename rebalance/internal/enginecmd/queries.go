@@ -20,6 +20,8 @@ import (
 // ReadStats asks for a group of statistics.
 type ReadStats struct {
 	Group string `json:"group,omitempty"`
+	// Only limits the answer to these statistics, unless it is empty. Agents before 0.8 send all.
+	Only []string `json:"only,omitempty"`
 }
 
 // Stat is one statistic: its name and its value.
@@ -27,7 +29,11 @@ type Stat [2]string
 
 // Do implements [Command].
 func (c ReadStats) Do(ctx context.Context, at Engine) (all []Stat, err error) {
-	err = at.Stats(ctx, c.Group, func(key, value string) { all = append(all, Stat{key, value}) })
+	err = at.Stats(ctx, c.Group, func(key, value string) {
+		if len(c.Only) == 0 || slices.Contains(c.Only, key) {
+			all = append(all, Stat{key, value})
+		}
+	})
 	return all, err
 }
 

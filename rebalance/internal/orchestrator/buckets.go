@@ -132,11 +132,15 @@ func (c *Control) CreateBucket(ctx context.Context, config cluster.BucketConfig)
 
 // EditBucket implements Cluster.EditBucket.
 func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.BucketEdit) (change cluster.BucketChange, err error) {
-	if err := settings.CheckEdit(edit); err != nil {
-		return change, err
-	}
 	doc, err := c.Buckets.Get(ctx, bucket)
 	if err != nil {
+		return change, err
+	}
+	before, err := c.Creator.Config(ctx, bucket)
+	if err != nil {
+		return change, err
+	}
+	if err := settings.CheckEdit(before, edit); err != nil {
 		return change, err
 	}
 	newQuota := false

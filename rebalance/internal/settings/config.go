@@ -159,18 +159,6 @@ const (
 	MaxReplicas = 3
 )
 
-// CheckBucket checks the settings of a bucket and fills in its defaults.
-func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
-	b.VBuckets, b.QuotaBytes, b.Directory = cmp.Or(b.VBuckets, 1024), cmp.Or(b.QuotaBytes, 256<<20), cmp.Or(b.Directory, "data")
-	if b.Name == "" {
-		return b, invalidSetting("the bucket needs a name")
-	}
-	if wrong := WrongBucketKeys(b); len(wrong) > 0 {
-		return b, wrong[0].in(b)
-	}
-	return b, nil
-}
-
 // WrongKey is a setting of a bucket whose value is not allowed. Key is its name in a configuration file, and Allowed completes "must be".
 type WrongKey struct {
 	Key, Value, Allowed string
@@ -188,47 +176,6 @@ func (w WrongKey) in(b cluster.BucketConfig) error {
 func wrongCount(key string, n, least, most int) WrongKey {
 	return WrongKey{Key: key, Value: strconv.Itoa(n), Allowed: fmt.Sprintf("%d to %d", least, most), counts: true}
 }
-
-// WrongBucketKeys lists the settings of a bucket whose values are not allowed. It does not fill in defaults.
-func WrongBucketKeys(b cluster.BucketConfig) (wrong []WrongKey) {
-	if b.VBuckets < 1 || b.VBuckets > existingVBuckets {
-		wrong = append(wrong, wrongCount("vbuckets", b.VBuckets, 1, MaxVBuckets))
-	}
-	if b.Replicas < 0 || b.Replicas > MaxReplicas {
-		wrong = append(wrong, wrongCount("replicas", b.Replicas, 0, MaxReplicas))
-	}
-	if b.QuotaBytes < 0 {
-		wrong = append(wrong, WrongKey{Key: "quota", Value: fmt.Sprintf("of %d bytes", b.QuotaBytes), Allowed: "more than 0"})
-	}
-	if !slices.Contains([]cluster.BucketKind{"", cluster.Persistent, cluster.Ephemeral}, b.Kind) {
-		wrong = append(wrong, WrongKey{Key: "kind", Value: strconv.Quote(string(b.Kind)), Allowed: string(cluster.Persistent + " or " + cluster.Ephemeral)})
-	}
-	if b.Backend != "" && (b.Backend != "magma" || b.Kind == cluster.Ephemeral) {
-		wrong = append(wrong, WrongKey{Key: "backend", Value: strconv.Quote(b.Backend), Allowed: "empty, or magma for a persistent bucket"})
-	}
-	if allowed := evictions(b.Kind); b.Eviction != "" && !slices.Contains(allowed, b.Eviction) {
-		wrong = append(wrong, WrongKey{Key: "eviction", Value: strconv.Quote(string(b.Eviction)), Allowed: string(allowed[0] + " or " + allowed[1])})
-	}
-	if b.Copy != "" && !knownMethod(b.Copy) {
-		wrong = append(wrong, WrongKey{Key: "copy", Value: strconv.Quote(string(b.Copy)), Allowed: string(cluster.CopyDCP + " or " + cluster.CopyFiles)})
-	}
-	return wrong
-}
-
-// evictions returns the eviction policies for a kind of bucket, the default first.
-func evictions(kind cluster.BucketKind) []cluster.Eviction {
-	if kind == cluster.Ephemeral {
-		return []cluster.Eviction{cluster.FailNewData, cluster.AutoDelete}
-	}
-	return []cluster.Eviction{cluster.ValueEviction, cluster.FullEviction}
-}
-
-// Eviction returns a bucket's eviction policy, or the default for its kind.
-func Eviction(b cluster.BucketConfig) cluster.Eviction {
-	return cmp.Or(b.Eviction, evictions(b.Kind)[0])
-}
-
-func knownMethod(m cluster.CopyMethod) bool { return m == cluster.CopyDCP || m == cluster.CopyFiles }
 
 // WrongBucketSize returns the error for an impossible number of vbuckets.
 func WrongBucketSize(b cluster.BucketConfig) error {
@@ -252,21 +199,6 @@ type invalidSetting string
 
 func (e invalidSetting) Error() string        { return string(e) }
 func (e invalidSetting) Is(target error) bool { return target == cluster.ErrInvalidSetting }
-
-// CheckEdit refuses a change with invalid values.
-func CheckEdit(e cluster.BucketEdit) error {
-	switch {
-	case e.Replicas != nil && (*e.Replicas < 0 || *e.Replicas > MaxReplicas):
-		return invalidSetting(fmt.Sprintf("%d replicas, must be 0 to %d", *e.Replicas, MaxReplicas))
-	case e.QuotaBytes != nil && *e.QuotaBytes <= 0:
-		return invalidSetting(fmt.Sprintf("a quota of %d bytes, must be more than 0", *e.QuotaBytes))
-	case e.Compaction != nil && (e.Compaction.Threshold < 0 || e.Compaction.Threshold > 100):
-		return invalidSetting(fmt.Sprintf("compaction at %d %% fragmentation, must be 0 to 100", e.Compaction.Threshold))
-	case e.Copy != nil && !knownMethod(*e.Copy):
-		return invalidSetting(fmt.Sprintf("copy %q, must be %s or %s", *e.Copy, cluster.CopyDCP, cluster.CopyFiles))
-	}
-	return nil
-}
 
 // CheckThrottle refuses an invalid throttle.
 func CheckThrottle(t cluster.Throttle) error {

@@ -534,7 +534,9 @@ func TestTheLeaderListsItsStandbysAndAFitOneSucceedsIt(t *testing.T) {
 		actortest.Elapse(pollInterval / 2) // so it is the first to notice that the leader has gone
 		l := &link{fakeEtcd: etcd}
 		fit := start(t, l, "m3", false, fitness(nil))
-		both := []Standby{{Name: "m2", Unfit: "expired", BucketKinds: true}, {Name: "m3", BucketKinds: true}}
+		both := []Standby{
+			{Name: "m2", Unfit: "expired", BucketKinds: true, BucketSettings: true}, {Name: "m3", BucketKinds: true, BucketSettings: true},
+		}
 		assert.ElementsMatch(t, both, standbys(s))
 		l.set(func() { l.cut = true })
 		assert.Equal(t, both[:1], standbys(s))

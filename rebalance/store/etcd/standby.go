@@ -53,7 +53,7 @@ type announcement struct {
 
 // announce tells the leader about this standby.
 func (w *waiter) announce(ctx context.Context, unfit error) error {
-	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true}
+	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
 	if unfit != nil {
 		is.Unfit = unfit.Error()
 	}

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"net"
@@ -254,8 +253,11 @@ func (k *checker) buckets() {
 	for i, b := range k.c.Buckets {
 		field := fmt.Sprintf("buckets[%d]", i)
 		k.unique(names, "buckets", i, "name", "name", b.Name)
-		bucket := rebalance.BucketConfig{VBuckets: b.VBuckets, Replicas: *cmp.Or(b.Replicas, new(0)), Kind: b.Kind, Eviction: b.Eviction, Copy: b.Copy}
-		for _, wrong := range settings.WrongBucketKeys(bucket) {
+		asWritten := struct { // a pointer, because 0 would otherwise mean the default
+			Bucket
+			VBuckets *int
+		}{b, &b.VBuckets}
+		for _, wrong := range settings.WrongBucketKeys(b.Kind, asWritten) {
 			if _, given := k.c.at[field+"."+wrong.Key]; given {
 				k.errorf(field+"."+wrong.Key, "%s must be %s", wrong.Value, wrong.Allowed)
 			}

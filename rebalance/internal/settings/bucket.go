@@ -1,0 +1,174 @@
+package settings
+
+import (
+	"cmp"
+	"fmt"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/cluster"
+)
+
+// This file reads, copies and checks the settings of a bucket. The store, the API, the file and the
+// flags each have a struct of their own, because each is a promise of its own. A "carrier" is any of
+// these structs, or a pointer to one. It has a setting if it has the field that the table names.
+
+// fieldIn returns the zero Value if the carrier lacks the setting.
+func (s Setting) fieldIn(carrier any) reflect.Value {
+	all := reflect.Indirect(reflect.ValueOf(carrier))
+	if field := all.FieldByName(s.field); field.IsValid() {
+		return field
+	}
+	return all.FieldByName(strings.TrimSuffix(s.field, "Bytes")) // files and flags have sizes with units
+}
+
+// lookup returns the setting's value in a carrier, and whether it is given.
+func (s Setting) lookup(carrier any) (value string, given bool) {
+	field := s.fieldIn(carrier)
+	if !field.IsValid() || field.IsZero() && (s.initial != "0" || field.Kind() == reflect.Pointer) {
+		return "", false
+	}
+	if field = reflect.Indirect(field); field.CanInt() {
+		return strconv.FormatInt(field.Int(), 10), true
+	}
+	return field.String(), true
+}
+
+// In returns the setting's value in a carrier, in its usual spelling, or "" if it isn't given.
+func (s Setting) In(carrier any) string {
+	value, _ := s.lookup(carrier)
+	value, _ = s.values.check(value)
+	return value
+}
+
+// OrDefault is like [Setting.In], but returns the default if the setting isn't given.
+func (s Setting) OrDefault(carrier any) string { return cmp.Or(s.In(carrier), s.initial) }
+
+// IsDefault reports whether a carrier has the default, or no value.
+func (s Setting) IsDefault(carrier any) bool { return s.OrDefault(carrier) == s.initial }
+
+// Set changes the setting in a carrier, which must be a pointer. It ignores one without the setting.
+func (s Setting) Set(carrier any, value string) {
+	field := s.fieldIn(carrier)
+	if field.Kind() == reflect.Pointer {
+		field.Set(reflect.New(field.Type().Elem()))
+		field = field.Elem()
+	}
+	if field.CanInt() {
+		n, _ := strconv.ParseInt(value, 10, 64) // numbers come from other fields, or from the table
+		field.SetInt(n)
+	} else if field.IsValid() {
+		field.SetString(value)
+	}
+}
+
+// Merge returns base with the settings that are given in another carrier.
+func Merge[Carrier any](base Carrier, from any) Carrier {
+	for _, s := range table {
+		if _, given := s.lookup(from); given {
+			s.Set(&base, s.In(from))
+		}
+	}
+	return base
+}
+
+func named(name string, kind cluster.BucketKind) Setting {
+	return Table(kind)[slices.IndexFunc(table, func(s Setting) bool { return s.Name == name })]
+}
+
+// WrongBucketKeys lists the settings in a carrier whose values a kind of bucket can't have.
+func WrongBucketKeys(kind cluster.BucketKind, carrier any) (all []WrongKey) {
+	for _, s := range Table(kind) {
+		if value, given := s.lookup(carrier); given {
+			if _, wrong := s.values.check(value); wrong != nil {
+				wrong.Key = s.Name
+				all = append(all, *wrong)
+			}
+		}
+	}
+	return all
+}
+
+// CheckBucket checks the settings of a bucket. It fills in the size, quota and directory. The others
+// stay empty, because they may still be learned from the engines.
+func CheckBucket(b cluster.BucketConfig) (cluster.BucketConfig, error) {
+	usual := WithDefaults(b)
+	b.VBuckets, b.QuotaBytes, b.Directory = usual.VBuckets, usual.QuotaBytes, usual.Directory
+	if b.Name == "" {
+		return b, invalidSetting("the bucket needs a name")
+	}
+	if wrong := WrongBucketKeys(b.Kind, b); len(wrong) > 0 {
+		return b, wrong[0].in(b)
+	}
+	return Merge(b, b), nil // in the usual spelling
+}
+
+// WithDefaults fills in all settings that aren't given.
+func WithDefaults(b cluster.BucketConfig) cluster.BucketConfig {
+	for _, s := range Table(b.Kind) {
+		s.Set(&b, s.OrDefault(b))
+	}
+	return b
+}
+
+// WithoutDefaults leaves only the values that releases before 0.8 would lose.
+func WithoutDefaults(b cluster.BucketSettings) cluster.BucketSettings {
+	for _, s := range table {
+		if s.IsDefault(b) {
+			s.Set(&b, "")
+		}
+	}
+	return b
+}
+
+// Unusual describes the values other than the defaults, as in "max_ttl 1h". It is "" without any.
+func Unusual(b cluster.BucketSettings) string {
+	return cluster.BucketEdit{BucketSettings: WithoutDefaults(b)}.String()
+}
+
+// CheckEdit refuses invalid values, and changes to settings that are fixed once the store has them.
+func CheckEdit(stored cluster.BucketConfig, e cluster.BucketEdit) error {
+	if wrong := WrongBucketKeys(stored.Kind, e); len(wrong) > 0 {
+		return wrong[0].in(stored)
+	}
+	if e.Compaction != nil && (e.Compaction.Threshold < 0 || e.Compaction.Threshold > 100) {
+		return invalidSetting(fmt.Sprintf("compaction at %d %% fragmentation, must be 0 to 100", e.Compaction.Threshold))
+	}
+	for _, s := range Table(stored.Kind) {
+		if old, asked := s.In(stored), s.In(e); !s.Changes && old != "" && asked != "" && asked != old {
+			return invalidSetting(fmt.Sprintf("bucket %q has %s %s, which cannot be changed", stored.Name, s.Name, old))
+		}
+	}
+	return nil
+}
+
+// Eviction returns a bucket's eviction policy, or the default for its kind.
+func Eviction(b cluster.BucketConfig) cluster.Eviction {
+	return cluster.Eviction(named(EvictionPolicy, b.Kind).OrDefault(b))
+}
+
+// MaxTTL returns the maximum TTL, 0 if there is none.
+func MaxTTL(b cluster.BucketSettings) time.Duration { return named(maxTTL, "").duration(b) }
+
+// LowersMaxTTL reports whether a change sets or lowers the maximum TTL.
+func LowersMaxTTL(from, to cluster.BucketSettings) bool {
+	return MaxTTL(to) > 0 && (MaxTTL(from) == 0 || MaxTTL(to) < MaxTTL(from))
+}
+
+// TombstoneAge returns how long a bucket keeps tombstones. It is negative if they last for ever.
+func TombstoneAge(b cluster.BucketConfig) time.Duration {
+	return named(tombstoneAge, b.Kind).duration(b)
+}
+
+// HasOwnTombstoneAge reports whether the user has chosen how long tombstones last.
+func HasOwnTombstoneAge(b cluster.BucketConfig) bool {
+	return !named(tombstoneAge, b.Kind).IsDefault(b)
+}
+
+func (s Setting) duration(carrier any) time.Duration {
+	seconds, _ := strconv.ParseInt(s.values.toEngine(s.OrDefault(carrier)), 10, 64) // it has been checked
+	return time.Duration(seconds) * time.Second
+}

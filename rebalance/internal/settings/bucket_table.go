@@ -1,0 +1,88 @@
+package settings
+
+import "github.com/shearpin/shearpin/rebalance/cluster"
+
+// This file declares the settings of a bucket. Validation, creation, edits, adoption, backups and
+// the comparisons with engines and with the configuration file all follow from the table.
+//
+// To add a setting, add a row, a field of cluster.BucketSettings, a key for the file and a flag. The
+// command's TestNoTypeDropsABucketSetting names whatever is missing.
+
+// Setting is one setting of a bucket. Its values are handled as text, in which "" means not given.
+type Setting struct {
+	// Name is the key in the configuration file, and with hyphens the flag.
+	Name string
+	// Changes means that the setting can change after the bucket has been created.
+	Changes bool
+	// Tracked means that the setting is learned from the engines, and then compared with them.
+	Tracked bool
+
+	// field is the setting's field in every struct that carries it.
+	field string
+	// initial is the default.
+	initial string
+	values  values
+	// key is the engines' name for the setting, if they have it. Its statistic is "ep_" + key.
+	key string
+	// implied means that engines have the same default, which is therefore not sent.
+	implied bool
+	// ephemeral has the initial, values and key of an ephemeral bucket, if any of them differs.
+	ephemeral *Setting
+}
+
+var table = []Setting{
+	{Name: "vbuckets", field: "VBuckets", initial: "1024", key: "max_vbuckets", values: count{1, MaxVBuckets, existingVBuckets}},
+	{Name: "replicas", field: "Replicas", initial: "0", Changes: true, values: count{0, MaxReplicas, MaxReplicas}},
+	{Name: Quota, field: "QuotaBytes", initial: "268435456", key: "max_size", Changes: true, values: size{}},
+	{
+		Name: "backend", field: "Backend", key: "backend", values: choice{"=couchdb", "magma"},
+		ephemeral: &Setting{key: "backend", values: choice{"=couchdb"}},
+	},
+	{Name: "kind", field: "Kind", initial: "persistent", key: "bucket_type", values: choice{"persistent", "ephemeral"}},
+	{
+		Name: EvictionPolicy, field: "Eviction", initial: "value_only", key: "item_eviction_policy", Tracked: true,
+		values:    choice{"value_only", "full_eviction"},
+		ephemeral: &Setting{initial: "fail_new_data", key: "ephemeral_full_policy", values: choice{"fail_new_data", "auto_delete"}},
+	},
+	{Name: "copy", field: "Copy", initial: "dcp", Changes: true, values: choice{"dcp", "files"}},
+	{Name: "directory", field: "Directory", initial: "data", values: anyText{}},
+	{
+		Name: maxTTL, field: "MaxTTL", initial: "none", key: "max_ttl", implied: true, Changes: true, Tracked: true,
+		values: lifetime{1, choice{"none=0"}},
+	},
+	{
+		Name: "min_durability", field: "MinDurability", initial: "none", key: "durability_min_level", implied: true, Changes: true, Tracked: true,
+		values:    choice{"none", "majority", "majority_and_persist_active=majority_and_persist_on_master", "persist_to_majority"},
+		ephemeral: &Setting{initial: "none", key: "durability_min_level", implied: true, values: choice{"none", "majority"}},
+	},
+	{
+		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
+		Changes: true, Tracked: true, values: lifetime{60, choice{"default=259200"}},
+		// Engines would purge after a minute. A replica or a backup that is older would start from zero.
+		ephemeral: &Setting{initial: "default", key: "ephemeral_metadata_purge_age", values: lifetime{0, choice{"default=86400", "none=-1"}}},
+	},
+	{
+		Name: "conflict_resolution", field: "ConflictResolution", initial: "seqno", key: "conflict_resolution_type", Tracked: true,
+		values: choice{"seqno", "lww"},
+	},
+}
+
+// The names of the settings that have rules of their own.
+const (
+	Quota          = "quota"
+	EvictionPolicy = "eviction"
+	maxTTL         = "max_ttl"
+	tombstoneAge   = "tombstone_age"
+)
+
+// Table returns all settings of a kind of bucket.
+func Table(kind cluster.BucketKind) []Setting {
+	rows := make([]Setting, len(table))
+	for i, s := range table {
+		if other := s.ephemeral; other != nil && kind == cluster.Ephemeral {
+			s.initial, s.values, s.key, s.implied = other.initial, other.values, other.key, other.implied
+		}
+		rows[i] = s
+	}
+	return rows
+}

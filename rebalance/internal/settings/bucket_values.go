@@ -1,0 +1,137 @@
+package settings
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// values is the set of values that a setting can have.
+type values interface {
+	// check returns the usual spelling of a value, or why it is not allowed, without a Key.
+	check(value string) (string, *WrongKey)
+	// toEngine and fromEngine translate to and from the engines' spelling. Unknown values pass through.
+	toEngine(value string) string
+	fromEngine(value string) string
+}
+
+// anyText allows every value.
+type anyText struct{}
+
+func (anyText) check(value string) (string, *WrongKey) { return value, nil }
+func (anyText) toEngine(value string) string           { return value }
+func (anyText) fromEngine(value string) string         { return value }
+
+// count is a number from least to most. Existing buckets may have up to tolerated.
+type count struct{ least, most, tolerated int }
+
+func (c count) check(value string) (string, *WrongKey) {
+	if n, err := strconv.Atoi(value); err != nil || n < c.least || n > c.tolerated {
+		return value, new(wrongCount("", n, c.least, c.most))
+	}
+	return value, nil
+}
+
+func (count) toEngine(value string) string   { return value }
+func (count) fromEngine(value string) string { return value }
+
+// size is a positive number of bytes.
+type size struct{ anyText }
+
+func (size) check(value string) (string, *WrongKey) {
+	if n, err := strconv.ParseInt(value, 10, 64); err != nil || n <= 0 {
+		return value, &WrongKey{Value: "of " + value + " bytes", Allowed: "more than 0"}
+	}
+	return value, nil
+}
+
+// choice is a list of words. One that engines spell differently is written as "ours=theirs".
+type choice []string
+
+func (c choice) check(value string) (string, *WrongKey) {
+	var words []string
+	for _, entry := range c {
+		word, _, _ := strings.Cut(entry, "=")
+		if word == value {
+			return value, nil
+		}
+		words = append(words, cmp.Or(word, "empty"))
+	}
+	allowed := words[len(words)-1]
+	if len(words) > 1 {
+		allowed = strings.Join(words[:len(words)-1], ", ") + " or " + allowed
+	}
+	return value, &WrongKey{Value: strconv.Quote(value), Allowed: allowed}
+}
+
+func (c choice) toEngine(value string) string {
+	for _, entry := range c {
+		if theirs, ok := strings.CutPrefix(entry, value+"="); ok {
+			return theirs
+		}
+	}
+	return value
+}
+
+func (c choice) fromEngine(value string) string {
+	for _, entry := range c {
+		if ours, ok := strings.CutSuffix(entry, "="+value); ok {
+			return ours
+		}
+	}
+	return value
+}
+
+// lifetime is a duration of at least some seconds, or one of some words. Engines take seconds.
+type lifetime struct {
+	least int64
+	words choice
+}
+
+const secondsPerDay = 24 * 60 * 60
+
+func (l lifetime) check(value string) (string, *WrongKey) {
+	if seconds, ok := parseSeconds(value); ok && seconds >= l.least && seconds <= math.MaxInt32 {
+		return formatSeconds(seconds), nil
+	}
+	_, wrong := l.words.check(value)
+	if wrong != nil {
+		wrong.Allowed += fmt.Sprintf(", or a duration such as 90m or 30d, in whole seconds from %s to 68 years", formatSeconds(l.least))
+	}
+	return value, wrong
+}
+
+func (l lifetime) toEngine(value string) string {
+	if seconds, ok := parseSeconds(value); ok {
+		return strconv.FormatInt(seconds, 10)
+	}
+	return l.words.toEngine(value)
+}
+
+func (l lifetime) fromEngine(value string) string {
+	value = l.words.fromEngine(value)
+	if seconds, err := strconv.ParseInt(value, 10, 64); err == nil {
+		return formatSeconds(seconds)
+	}
+	return value
+}
+
+func parseSeconds(text string) (seconds int64, ok bool) {
+	if number, inDays := strings.CutSuffix(text, "d"); inDays {
+		days, err := strconv.ParseInt(number, 10, 32)
+		return days * secondsPerDay, err == nil
+	}
+	d, err := time.ParseDuration(text)
+	return int64(d / time.Second), err == nil && d%time.Second == 0
+}
+
+// formatSeconds uses the largest unit that gives a whole number.
+func formatSeconds(seconds int64) string {
+	units := []int64{secondsPerDay, 60 * 60, 60, 1}
+	i := slices.IndexFunc(units, func(unit int64) bool { return unit == 1 || seconds != 0 && seconds%unit == 0 })
+	return fmt.Sprintf("%d%c", seconds/units[i], "dhms"[i])
+}
