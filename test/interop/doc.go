@@ -6,4 +6,12 @@
 //
 // An application on gocb also runs through crashes, failovers and rebalances, and Porcupine judges the history of its durable changes.
 // Applications on the Node.js SDK, which npm installs, start while nodes restart.
+//
+// Longer runs, with real engines:
+//
+//	go test -run SingleCrashes -kills 50 -app.vbuckets 1024 -timeout 0 -engine PATH
+//	go test -run NodeJS -nodejs.starts 10 -engine PATH
+//	go test -run LevelOff -endure 1h -app.rate 100 -timeout 0 -engine PATH
+//	go test -run Application -disk.rate 4000000 -link.delay 20ms -engine PATH
+//	go test -run TwoVersions -engine PATH -engine.older PATH
 package interop

@@ -527,6 +527,26 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 	}
 }
 
+// This test, TestRandomStepsWithManyFaults and TestInSyncRules run the janitor, failovers, moves
+// and a node's return against simulated engines with one vbucket. They fail if an acknowledged
+// write is lost without a warning, if a vbucket has two actives, or if a failover is refused after
+// a single fault.
+//
+// This test tries every story with one durable write, one touch before an admission, two operations
+// and up to two faults, from 22 scenes with up to three replicas (-steps.faults 2 -steps.replicas
+// 3). A fault may fall between any two commands or writes to the store. It takes concurrent
+// commands in one order, and makes its write at the last moment at which the same copies can
+// confirm it.
+//
+// The random stories (-steps.walks 1000) have neither limit. They have five faults, four writes,
+// any number of operations, and passing time. TestInSyncRules tries every sequence of up to four
+// (-sync.depth) whole operations, faults and writes, with plain writes, slow links and old files.
+//
+// No test lets a write to the store arrive late, or a poll run in the middle of an operation;
+// test/sim/faults -aims does the latter with whole clusters. This command puts a deliberate bug
+// into each step of the argument, and requires that it is found:
+//
+//	go test -tags long ./test/explore -run TestMistakes -mistakes 99
 func TestBetweenAnyTwoSteps(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
 		first := x.firstState(t, budget{faults: max(uint8(*mostFaults), x.scene.faults) - x.scene.faults, writes: 1, touches: 1, operations: uint8(*mostOperations)})

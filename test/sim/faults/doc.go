@@ -34,5 +34,6 @@
 //
 //	go test -tags long ./test/sim/faults -sims 1000 -v [-partitions | -aims | -surroundings | -meddles | -outages] [-failing-reads] [-slowness]
 //
-// A failure prints its steps, which can be pasted into that file.
+// "-args -h" explains these flags. With -lulls, clients pause half of the time, so that buckets
+// become idle. A failure prints its steps, which can be pasted into that file.
 package faults
