@@ -36,8 +36,9 @@ func versions(s client.Status) string {
 // versionOf shortens a reported release. Before 0.8, managers reported nothing, and agents the
 // placeholder or pseudo-version that the go command had recorded.
 func versionOf(release string) string {
-	if release == "" || strings.HasPrefix(release, "shearpin (") || strings.HasPrefix(release, "shearpin v0.0.0-") {
+	version, isOurs := strings.CutPrefix(release, "shearpin ")
+	if version == "" || isOurs && (strings.HasPrefix(version, "(") || strings.HasPrefix(version, "v0.0.0-")) {
 		return "0.7 or older"
 	}
-	return strings.TrimPrefix(release, "shearpin ")
+	return version
 }
