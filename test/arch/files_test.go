@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -22,13 +23,14 @@ const module = "github.com/shearpin/shearpin"
 // root is the folder of the root module, relative to this package, where go test runs.
 const root = "../.."
 
-// source is a parsed Go file of the root module.
+// source is a parsed Go file.
 type source struct {
-	file string // slash-separated, below the root: "dcp/mcbp/frame.go"
-	dir  string // its folder: "dcp/mcbp"
-	test bool
-	ast  *ast.File
-	fset *token.FileSet
+	file   string // slash-separated, below the root: "dcp/mcbp/frame.go"
+	dir    string // its folder: "dcp/mcbp"
+	test   bool
+	nested bool // it belongs to a nested module
+	ast    *ast.File
+	fset   *token.FileSet
 }
 
 // at is the position of a node, for error messages.
@@ -51,6 +53,11 @@ func (s source) imports() []string {
 // goFiles are all Go files of the root module, without nested modules, testdata and hidden folders. Tests share them, and only read them.
 func goFiles(t *testing.T) []source {
 	t.Helper()
+	return slices.DeleteFunc(slices.Clone(goFilesOfAllModules(t)), func(s source) bool { return s.nested })
+}
+
+func goFilesOfAllModules(t *testing.T) []source {
+	t.Helper()
 	sources, err := parsedFiles()
 	require.NoError(t, err)
 	require.NotEmpty(t, sources)
@@ -65,12 +72,16 @@ var parsedFiles = sync.OnceValues(func() ([]source, error) {
 		}
 	}
 	var sources []source
+	var nestedModules []string
 	err := filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && name != root && apart(name):
+		case entry.IsDir() && name != root && isIgnored(name):
 			return fs.SkipDir
+		case entry.IsDir() && name != root && isModule(name):
+			nestedModules = append(nestedModules, filepath.ToSlash(name))
+			return nil
 		case entry.IsDir() || !strings.HasSuffix(name, ".go"):
 			return nil
 		}
@@ -85,23 +96,25 @@ var parsedFiles = sync.OnceValues(func() ([]source, error) {
 		}
 		file := filepath.ToSlash(below)
 		sources = append(sources, source{
-			file: file,
-			dir:  path.Dir(file),
-			test: strings.HasSuffix(file, "_test.go"),
-			ast:  parsed,
-			fset: fset,
+			file:   file,
+			dir:    path.Dir(file),
+			test:   strings.HasSuffix(file, "_test.go"),
+			nested: slices.ContainsFunc(nestedModules, func(dir string) bool { return within(filepath.ToSlash(name), dir) }),
+			ast:    parsed,
+			fset:   fset,
 		})
 		return nil
 	})
 	return sources, err
 })
 
-// apart reports whether a folder does not belong to the root module's packages.
-func apart(dir string) bool {
+// isIgnored reports whether the go command ignores a folder.
+func isIgnored(dir string) bool {
 	base := filepath.Base(dir)
-	if base == "testdata" || strings.HasPrefix(base, ".") || strings.HasPrefix(base, "_") {
-		return true
-	}
+	return base == "testdata" || strings.HasPrefix(base, ".") || strings.HasPrefix(base, "_")
+}
+
+func isModule(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "go.mod"))
 	return err == nil
 }

@@ -90,7 +90,7 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 
 	documents, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
-	documents = append(documents, filepath.Join(root, "README.md"))
+	documents = append(documents, filepath.Join(root, "README.md"), filepath.Join(root, ".github", "CONTRIBUTING.md"))
 	for _, document := range documents {
 		text, err := os.ReadFile(document)
 		require.NoError(t, err)
@@ -120,7 +120,7 @@ func TestLinksLeadToHeadings(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	require.NoError(t, err)
 	texts, anchors := map[string]string{}, map[string][]string{}
-	for _, file := range append(files, filepath.Join(root, "README.md")) {
+	for _, file := range append(files, filepath.Join(root, "README.md"), filepath.Join(root, ".github", "CONTRIBUTING.md")) {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
 		texts[file] = block.ReplaceAllString(string(text), "")
@@ -147,8 +147,12 @@ func exists(t *testing.T, document, name string) {
 
 // Tests wait for what they want to see. Virtual time passes through actortest.Elapse, which panics in real time. A test
 // may wait for a timer to play a slow peer, in files that use a synctest bubble.
+// Only the nested modules, which test real processes, may use package realtime.
 func TestNoTestSleeps(t *testing.T) {
-	for _, s := range goFiles(t) {
+	for _, s := range goFilesOfAllModules(t) {
+		if !s.nested {
+			assert.NotContains(t, s.imports(), module+"/test/support/realtime", s.file)
+		}
 		if !s.test {
 			continue
 		}

@@ -19,6 +19,7 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var (
@@ -36,7 +37,7 @@ func TestAClusterHealsWithoutAnOperator(t *testing.T) {
 	const interval = 3 * time.Minute
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	random := rand.New(rand.NewPCG(*unattendedSeed, 0))
-	outlast := func() { time.Sleep(time.Duration(45+random.IntN(30)) * time.Second) } //nolint:forbidigo // the length of a fault, enough for a failover
+	outlast := func() { realtime.Hold(time.Duration(45+random.IntN(30)) * time.Second) } // long enough for a failover
 	faults := []struct {
 		name   string
 		strike func(*host)
@@ -129,7 +130,7 @@ func TestOneHostReboots(t *testing.T) {
 		c.then(name, func() {
 			stopPlain, stopDurable := c.probe(gocb.DurabilityLevelNone), c.probe(gocb.DurabilityLevelMajority)
 			turnOff(h)
-			time.Sleep(*rebootOff) //nolint:forbidigo // the length of the outage
+			realtime.Hold(*rebootOff)
 			h.boot()
 			c.awaitAllBack()
 			c.t.Logf("plain writes: %s; durable writes: %s\n%s", stopPlain(), stopDurable(), c.run("shearpin reports"))

@@ -22,6 +22,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var (
@@ -139,14 +140,13 @@ func (s *healingSite) outage(fault func()) map[string]time.Duration {
 	require.NoError(s.t, s.cluster.SetAutoFailover(ctx, rebalance.AutoFailoverSettings{
 		Mode: rebalance.AutoFailoverOn, After: rebalance.Seconds(failoverAfter.Seconds()),
 	}))
-	<-time.After(time.Second + time.Duration(time.Now().Nanosecond())) // so that the fault comes anywhere between two health checks
+	realtime.Jitter(time.Second + time.Duration(time.Now().Nanosecond())) // so that the fault comes anywhere between two health checks
 
 	var sdk sync.WaitGroup
 	var sdkTook time.Duration
 	began := time.Now()
 	fault()
 	sdk.Go(func() {
-		<-time.After(100 * time.Millisecond) // a signal takes a moment
 		s.sdkWrites(keys)
 		sdkTook = time.Since(began)
 	})

@@ -28,6 +28,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // backupSite is a cluster whose bucket orders is backed up by the command, and written and compared by an unmodified SDK.
@@ -513,7 +514,7 @@ func (s *backupSite) killRepeatedly(args ...string) (killed int) {
 	for range 3 * *kills {
 		run := s.start("", append(args, "--rate", "512KiB/s")...)
 		run.until(s.t, "ing") // its first task
-		<-time.After(time.Duration(s.dice.Int64N(int64(1500 * time.Millisecond))))
+		realtime.Jitter(time.Duration(s.dice.Int64N(int64(1500 * time.Millisecond))))
 		_ = run.cmd.Process.Kill()
 		if _, err := run.wait(); err == nil {
 			break

@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var backupDocuments = flag.Int("backup-documents", 500, "the documents of 1 KiB in the smaller bucket of TestBackupSpeed")
@@ -156,7 +157,7 @@ func plainSets(t *testing.T, client *kvclient.Client, documents int, values [][]
 					}
 				}
 				if open = refused; len(open) > 0 { // a restore backs off too
-					<-time.After(50 * time.Millisecond)
+					realtime.BackOff(50 * time.Millisecond)
 				}
 			}
 			return nil

@@ -25,6 +25,7 @@ import (
 	control "github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var (
@@ -341,7 +342,7 @@ func (t *turn) failover(buckets int) map[string]float64 {
 	}
 	t.awaitQuiet(t.engines)
 	t.must("auto-failover", "on", "--after", "1s", "--rebuild-after", "1s")
-	<-time.After(time.Second + rand.N(time.Second)) // so that the fault comes anywhere between two health checks
+	realtime.Jitter(time.Second + rand.N(time.Second)) // so that the fault comes anywhere between two health checks
 
 	costs, began := map[string]float64{}, time.Now()
 	phase := func(name string, work func()) {

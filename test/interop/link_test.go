@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // link is the network in front of a node. It can hang: connections stay open, and new ones are accepted, but nothing passes any more. That
@@ -148,7 +150,7 @@ func (l *link) carry(near net.Conn) {
 	defer l.drop(far)
 	var toFar, toNear io.WriteCloser = far, near
 	if !client && l.in.slowness != nil {
-		<-time.After(l.in.slowness().delay) // TCP's handshake
+		realtime.Latency(l.in.slowness().delay) // TCP's handshake
 		toFar, toNear = l.in.before(far), l.out.before(near)
 	}
 	if _, err := toFar.Write(first[:n]); err != nil {
@@ -165,7 +167,7 @@ func (l *link) wait() {
 	passes, latency := l.passes, l.latency
 	l.mu.Unlock()
 	<-passes
-	<-time.After(latency)
+	realtime.Latency(latency)
 }
 
 // copy passes on what one end sends, and closes both when it ends.

@@ -23,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	control "github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var movesWrites = flag.Int("moves.writes", 500, "the writes per second in BenchmarkFiles, and as many reads")
@@ -226,7 +227,7 @@ func (s *movingSite) settle() { s.awaitQuiet(s.nodes) }
 func (s *site) awaitQuiet(engines []*process) {
 	s.eventually("the engines are idle", func() error {
 		before := cpu(s.t, engines)
-		<-time.After(500 * time.Millisecond)
+		realtime.Observe(500 * time.Millisecond)
 		if used := cpu(s.t, engines) - before; used > 0.15 {
 			return fmt.Errorf("they have used %.2f s of CPU in half a second", used)
 		}

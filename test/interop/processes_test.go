@@ -23,6 +23,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/test/engine/daemon"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var (
@@ -61,12 +62,14 @@ type process struct {
 	log      *os.File
 	cmd      *exec.Cmd
 	lifeline io.WriteCloser
+	// receipts has a byte for each signal that the shell has sent.
+	receipts io.Reader
 	// slowLink is in front of its port, if links are slow. It refuses connections while the process is down.
 	slowLink *link
 }
 
 // untilEOF runs a program until standard input ends. The program gets only the signals whose names are written there.
-const untilEOF = `trap '' HUP INT TERM; "$@" & while read -r signal; do kill -"$signal" $!; done; kill -9 $!; wait $!`
+const untilEOF = `trap '' HUP INT TERM; "$@" >&2 & while read -r signal; do kill -"$signal" $!; echo; done; kill -9 $!; wait $!`
 
 func newSite(t *testing.T) *site {
 	t.Helper()
@@ -212,8 +215,10 @@ func (p *process) start() {
 	}
 	cmd := exec.Command("sh", append([]string{"-c", untilEOF, "sh"}, p.command...)...)
 	cmd.Dir, cmd.Env = p.dir, slices.Concat(os.Environ(), []string{"SHEARPIN_PASSWORD=" + password}, p.env)
-	cmd.Stdout, cmd.Stderr = p.log, p.log
+	cmd.Stderr = p.log
 	lifeline, err := cmd.StdinPipe()
+	require.NoError(t, err)
+	p.receipts, err = cmd.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	p.cmd, p.lifeline = cmd, lifeline
@@ -229,9 +234,11 @@ func (p *process) start() {
 	}
 }
 
-// signal sends a signal by its name.
+// signal sends a signal by its name, and returns once it has been sent.
 func (p *process) signal(name string) {
 	_, err := fmt.Fprintln(p.lifeline, name)
+	require.NoError(p.site.t, err)
+	_, err = io.ReadFull(p.receipts, make([]byte, 1))
 	require.NoError(p.site.t, err)
 }
 
@@ -311,7 +318,7 @@ func (s *site) midway() {
 		}
 		return err
 	})
-	<-time.After(time.Duration(s.dice.Int64N(int64(200 * time.Millisecond))))
+	realtime.Jitter(time.Duration(s.dice.Int64N(int64(200 * time.Millisecond))))
 }
 
 // idle waits until no rebalance runs, and the janitor finds nothing wrong.
@@ -398,7 +405,7 @@ func TestANodeIsKilled(t *testing.T) {
 		n := s.nodes[s.dice.IntN(len(s.nodes))]
 		n.kill()
 		if s.dice.IntN(2) == 0 { // else at once, before anybody has missed it
-			<-time.After(time.Duration(s.dice.Int64N(int64(3 * time.Second))))
+			realtime.Hold(time.Duration(s.dice.Int64N(int64(3 * time.Second))))
 		}
 		n.start()
 	})
@@ -426,7 +433,7 @@ func TestNodesComeAndGo(t *testing.T) {
 	s.moveTo(allFour)
 	s.midway()
 	s.nodes[2].signal("STOP")
-	<-time.After(*freeze)
+	realtime.Hold(*freeze)
 	s.nodes[2].signal("CONT")
 	s.idle()
 	s.complete(firstThree)

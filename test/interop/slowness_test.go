@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/test/needs"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var (
@@ -101,7 +102,7 @@ func (w *wire) send(bytes int) time.Time {
 		sent = sent.Add(max(0, w.busyUntil.Sub(sent)) + time.Duration(bytes)*time.Second/time.Duration(slow.linkRate))
 		w.busyUntil = sent
 		w.mu.Unlock()
-		<-time.After(time.Until(sent) - queue)
+		realtime.Latency(time.Until(sent) - queue)
 	}
 	if rand.Float64() >= math.Pow(1-slow.loss, float64(1+bytes/packetSize)) {
 		sent = sent.Add(retransmission)
@@ -116,7 +117,7 @@ func (w *wire) before(conn net.Conn) io.WriteCloser {
 	c.delivering.Go(func() {
 		defer conn.Close()
 		for write := range c.inFlight {
-			<-time.After(time.Until(write.arrives))
+			realtime.Latency(time.Until(write.arrives))
 			_, _ = conn.Write(write.data) // whoever reads from the connection notices a failure
 		}
 	})

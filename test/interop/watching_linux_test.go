@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	control "github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // These rows of BenchmarkCosts measure a cluster in which nothing moves.
@@ -92,8 +93,8 @@ func (t *turn) size() map[string]float64 {
 	const after = 15 * time.Second
 	t.startBuckets(*costsBuckets)
 	t.must("auto-failover", "on", "--after", after.String(), "--rebuild-after", "1h")
-	<-time.After(10 * time.Second) // a large cluster is never quiet enough for awaitQuiet
-	used := t.cpuOf("idle", t.engines, func() { <-time.After(*costsWindow) })
+	realtime.Hold(10 * time.Second) // a large cluster is never quiet enough for awaitQuiet
+	used := t.cpuOf("idle", t.engines, func() { realtime.Observe(*costsWindow) })
 	percent, nodes := 100/costsWindow.Seconds(), float64(len(t.engines))
 	costs := map[string]float64{
 		"manager-%": percent * used["managers"], "agent-%": percent * (used["own"] - used["managers"]) / nodes, "engine-%": percent * used["engines"] / nodes,
@@ -151,7 +152,7 @@ func (t *turn) faults() map[string]float64 {
 			}
 			return err
 		})
-		<-time.After(8*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
+		realtime.Jitter(8*time.Second + rand.N(2*time.Second)) // so that the buckets count as idle, and the fault comes anywhere between two polls
 		began := time.Now()
 		fault()
 		ticks := time.NewTicker(100 * time.Millisecond)

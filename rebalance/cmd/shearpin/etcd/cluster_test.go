@@ -23,6 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 const bucket = "orders"
@@ -199,7 +200,7 @@ func (c *cluster) lead(last *processes.Manager) time.Duration {
 				return time.Since(began)
 			}
 		}
-		pause(20 * time.Millisecond)
+		realtime.BackOff(20 * time.Millisecond)
 	}
 	require.Fail(c, "nobody leads")
 	return 0
@@ -309,9 +310,6 @@ func add(figures map[string]any, name string, count int) {
 	figures[name] = sum + count
 }
 
-// pause lets time pass: these are real processes, and most of what they do can't be waited for.
-func pause(d time.Duration) { <-time.After(d) }
-
 func first[T any](all []T) any {
 	if len(all) == 0 {
 		return ""
@@ -340,7 +338,7 @@ func (c *cluster) etcdLeader() *processes.Member {
 				return m
 			}
 		}
-		pause(50 * time.Millisecond)
+		realtime.BackOff(50 * time.Millisecond)
 	}
 	require.Fail(c, "etcd has no leader")
 	return nil

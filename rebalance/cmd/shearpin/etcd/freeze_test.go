@@ -11,6 +11,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // freezeLeader freezes the leader in a rebalance. When it wakes up, the next one has finished that and is idle: whatever changes now,
@@ -25,7 +26,7 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 		require.NoError(t, frozen.Freeze())
 		times = append(times, c.lead(frozen))
 		c.finish(id)
-		pause(time.Until(began.Add(30 * time.Second)))
+		realtime.Hold(time.Until(began.Add(30 * time.Second)))
 
 		c.settle()
 		revision, obeyed := c.revision(), c.obeyed()
@@ -35,7 +36,7 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 		case <-time.After(30 * time.Second):
 			t.Error("the frozen manager did not notice that it was replaced")
 		}
-		pause(2 * time.Second)
+		realtime.Observe(2 * time.Second)
 		written := c.written(revision)
 		writes += len(written)
 		if len(written) > 0 {
@@ -59,7 +60,7 @@ func (c *cluster) wake(frozen *processes.Manager) {
 		require.NoError(c, m.Freeze())
 	}
 	require.NoError(c, frozen.Thaw())
-	pause(time.Second)
+	realtime.Hold(time.Second)
 	for _, m := range c.Members() {
 		require.NoError(c, m.Thaw())
 	}
@@ -76,7 +77,7 @@ func (c *cluster) revision() int64 {
 func (c *cluster) settle() {
 	for last := int64(0); last != c.revision(); {
 		last = c.revision()
-		pause(5 * time.Second)
+		realtime.Observe(5 * time.Second)
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	api "github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 var healingAfter = flag.Duration("healing", 0, "run the cases of automatic failover, with this time until a node is failed over; at least 10s")
@@ -118,9 +119,9 @@ var healingCases = []struct {
 	{name: "frozen", run: func(h *healing) {
 		require.NoError(h, h.Nodes()[3].Engine.Freeze())
 		h.failedOver(*healingAfter, "n3")
-		pause(5 * time.Second)
+		realtime.Hold(5 * time.Second)
 		require.NoError(h, h.Nodes()[3].Engine.Thaw())
-		pause(time.Second)
+		realtime.Observe(time.Second)
 		assert.Zero(h, h.actives(3), "actives a second after waking")
 	}},
 	{name: "no-rebuild", settings: rebalance.AutoFailoverSettings{RebuildAfter: api.Never}, run: func(h *healing) {
@@ -234,7 +235,7 @@ func (h *healing) within(limit time.Duration, is func(client.Status) bool) clien
 			return status
 		}
 		require.Less(h, time.Since(h.struck), limit, "%+v %+v", status.AutoFailover, status.Incidents)
-		pause(200 * time.Millisecond)
+		realtime.BackOff(200 * time.Millisecond)
 	}
 }
 
@@ -254,7 +255,7 @@ func (h *healing) failedOver(at time.Duration, nodes ...string) api.Incident {
 }
 
 func (h *healing) nobodyFailedOver(until time.Duration) {
-	pause(until - time.Since(h.struck))
+	realtime.Observe(until - time.Since(h.struck))
 	assert.False(h, slices.ContainsFunc(h.status().Members, func(m rebalance.Member) bool { return m.Membership != rebalance.Active }))
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // freezeEtcdLeader freezes etcd's leader for longer than a lease. It is the last of the endpoints. When it wakes up, it may
@@ -27,9 +28,9 @@ func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
 	for range runs {
 		_, err := c.etcd(c.etcdLeader()).MoveLeader(c.ctx, status.Header.MemberId)
 		require.NoError(t, err)
-		pause(time.Duration(c.draw.IntN(1000)) * time.Millisecond)
+		realtime.Jitter(time.Duration(c.draw.IntN(1000)) * time.Millisecond)
 		require.NoError(t, last.Freeze())
-		pause(7 * time.Second)
+		realtime.Hold(7 * time.Second)
 		kept := c.leads(c.leader)
 		require.NoError(t, last.Thaw())
 		select {
@@ -108,7 +109,7 @@ func (c *cluster) awaitProblem(text string) string {
 				return strings.TrimSpace(line)
 			}
 		}
-		pause(500 * time.Millisecond)
+		realtime.BackOff(500 * time.Millisecond)
 	}
 	require.Fail(c, "the problem is not named", "%q is not in: %s", text, said)
 	return ""
@@ -136,7 +137,7 @@ func followRebalance(t *testing.T, s size, runs int) map[string]any {
 			status, err := c.commands.Status(c.ctx)
 			return err == nil && status.State == rebalance.Rebalancing
 		}, time.Minute, 20*time.Millisecond)
-		pause(time.Duration(c.draw.IntN(1500)) * time.Millisecond)
+		realtime.Jitter(time.Duration(c.draw.IntN(1500)) * time.Millisecond)
 		_, err = c.etcd(c.Members()...).Delete(c.ctx, "/shearpin/leader")
 		require.NoError(t, err)
 		require.NoError(t, command.Wait(), "%s", &said)

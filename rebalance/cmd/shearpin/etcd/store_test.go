@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/workload"
 	"github.com/shearpin/shearpin/rebalance/kvclient"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // moveStore moves the store from a file into etcd, and back into a file.
@@ -37,7 +38,7 @@ func moveStore(t *testing.T, s size, runs int) map[string]any {
 			c.shearpin("maintenance", "off", "--config", "m0.yaml")
 			began := time.Now()
 			for !c.mapVersion().NewerThan(before) && time.Since(began) < time.Minute {
-				pause(10 * time.Millisecond)
+				realtime.BackOff(10 * time.Millisecond)
 			}
 			times = append(times, time.Since(began))
 			c.finish(c.begin())
@@ -67,7 +68,7 @@ func cost(t *testing.T, s size, runs int) map[string]any {
 
 	etcd.settle() // the end of a rebalance is written a little later
 	before := etcd.revision()
-	pause(30 * time.Second)
+	realtime.Observe(30 * time.Second)
 	written := etcd.written(before)
 	assert.Empty(t, written, "an idle leader writes")
 

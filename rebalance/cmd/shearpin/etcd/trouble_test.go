@@ -17,6 +17,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/processes"
+	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
 // killBothLeaders kills the leader together with that of etcd, and then that of etcd alone.
@@ -68,7 +69,7 @@ func withoutQuorum(t *testing.T, s size, runs int, moving bool) map[string]any {
 		for _, m := range lost {
 			m.Kill()
 		}
-		for end := time.Now().Add(*outage); time.Now().Before(end); pause(time.Second) {
+		for end := time.Now().Add(*outage); time.Now().Before(end); realtime.BackOff(time.Second) {
 			c.revive()
 		}
 		for _, m := range c.managers {
@@ -121,14 +122,14 @@ func fullEtcd(t *testing.T, s size, runs int) map[string]any {
 			}
 			require.NoError(t, err)
 		}
-		pause(10 * time.Second)
+		realtime.Observe(10 * time.Second)
 		assert.True(t, c.leads(c.leader), "the leader goes on while etcd is full")
 		said, err := c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
 		require.Error(t, err)
 		assert.Regexp(t, "etcd is full.*shearpin etcd compact", string(said))
 		c.leader.Kill()
 		c.revive()
-		for end := time.Now().Add(15 * time.Second); time.Now().Before(end); pause(time.Second) {
+		for end := time.Now().Add(15 * time.Second); time.Now().Before(end); realtime.BackOff(time.Second) {
 			for _, m := range c.managers {
 				assert.False(t, c.leads(m), "%s leads, but etcd was full", m.Name)
 			}
@@ -163,7 +164,7 @@ func oldEtcd(t *testing.T, s size, runs int) map[string]any {
 		c.restartEtcd(restore)
 		changes := c.changes()
 		c.startManagers(processes.InEtcd) // agents know that another one has led since, so perhaps nobody does now
-		pause(20 * time.Second)
+		realtime.Observe(20 * time.Second)
 		add(figures, "touched_before_adopted", c.changes()-changes)
 		assert.Equal(t, changes, c.changes(), "a bucket was touched before it was adopted")
 		c.dismiss()
