@@ -50,7 +50,7 @@ func (l leakChecked) Run() int {
 }
 
 // fakeMachines has an ssh that runs its commands in directories.
-const fakeMachines = "internal/layout/testdata/machines"
+const fakeMachines = "internal/layout/deploy/testdata/machines"
 
 // The scripts run the program itself, as people and other programs do.
 func TestScripts(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/quorum"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -100,7 +100,7 @@ func (c *etcdListCommand) run(s streams) int {
 
 func (c *etcdJoinCommand) run(s streams) int {
 	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
-		own, err := layout.ReadMember(filepath.Dir(c.Config))
+		own, err := configs.ReadMember(filepath.Dir(c.Config))
 		if err != nil {
 			return err
 		}
@@ -133,7 +133,7 @@ func (c *etcdJoinCommand) run(s streams) int {
 
 func (c *etcdPromoteCommand) run(s streams) int {
 	return c.withEtcd(s, func(ctx context.Context, o etcd.Options) error {
-		own, err := layout.ReadMember(filepath.Dir(c.Config))
+		own, err := configs.ReadMember(filepath.Dir(c.Config))
 		if err == nil {
 			_, err = reachGoal(ctx, o, quorum.Promote(own.URL), s)
 		}

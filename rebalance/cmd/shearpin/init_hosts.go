@@ -10,6 +10,10 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/authority"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/prometheus"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
@@ -125,31 +129,31 @@ func (c *initCommand) writeCluster(flags *planFlags, s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	var plan *layout.Plan
+	var plan *deploy.Plan
 	if changes {
-		plan = cluster.ChangePlan(c.Folder)
+		plan = deploy.For(cluster, c.Folder).ChangePlan()
 	} else {
 		plan = c.startPlan(cluster, added, running, s)
 	}
 	if err := flags.confirm(plan, s); err != nil {
 		return fail(err, exitFailed, s)
 	}
-	if err := flags.prepare(func() error { return cluster.Write(c.Folder, c.Renew) }); err != nil {
+	if err := flags.prepare(func() error { return folder.Write(cluster, c.Folder, c.Renew) }); err != nil {
 		return fail(err, exitFailed, s)
 	}
-	if end, short, err := layout.CutShort(c.Folder); err != nil {
+	if end, short, err := authority.CutShort(c.Folder); err != nil {
 		return fail(err, exitFailed, s)
 	} else if short {
 		fmt.Fprintf(s.err, "warning: the cluster's CA expires on %s, and no certificate is valid beyond that day. See the runbook \"Replace the CAs\".\n",
 			end.Format(time.DateOnly))
 	}
 	warnOfAutoFailover(cluster, s)
-	unmonitored, err := cluster.WithoutReadToken(c.Folder)
+	unmonitored, err := prometheus.WithoutReadToken(cluster, c.Folder)
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
 	fmt.Fprintf(s.err, "The files are in %s. Keep that folder safe: it gives control of the cluster.\n", c.Folder)
-	fmt.Fprintf(s.err, "Prometheus's configuration is %s.\n", layout.Prometheus(c.Folder))
+	fmt.Fprintf(s.err, "Prometheus's configuration is %s.\n", prometheus.Path(c.Folder))
 	if len(unmonitored) > 0 {
 		fmt.Fprintf(s.err, "These files don't let Prometheus in yet; docs/monitoring.md says what to add: %s\n", strings.Join(unmonitored, ", "))
 	}
@@ -157,15 +161,15 @@ func (c *initCommand) writeCluster(flags *planFlags, s streams) int {
 }
 
 // startPlan is for a request that only adds nodes or renews the certificates of the running hosts.
-func (c *initCommand) startPlan(cluster *layout.Cluster, added, running []layout.Host, s streams) *layout.Plan {
+func (c *initCommand) startPlan(cluster *layout.Cluster, added, running []layout.Host, s streams) *deploy.Plan {
 	if c.Renew {
-		return cluster.StartPlan(c.Folder, added, running)
+		return deploy.For(cluster, c.Folder).StartPlan(added, running)
 	}
 	if len(added) == 0 {
 		fmt.Fprintln(s.err, "The folder already has all of these hosts. Their steps are safe to repeat.")
 		added = c.hosts
 	}
-	return cluster.StartPlan(c.Folder, added, nil)
+	return deploy.For(cluster, c.Folder).StartPlan(added, nil)
 }
 
 // warnOfAutoFailover warns of the limits of automatic failover on these machines, because init turns it on.
@@ -203,5 +207,5 @@ func (c *initCommand) certify(cluster *layout.Cluster, changes bool) error {
 		return errors.New("--addresses cannot change an existing machine while machines are being replaced")
 	}
 	c.Renew = c.Renew || renew
-	return cluster.CheckReplacement(c.Folder, c.Renew)
+	return authority.CheckReplacement(cluster, c.Folder, c.Renew)
 }

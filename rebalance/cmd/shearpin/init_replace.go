@@ -6,6 +6,9 @@ import (
 	"fmt"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/authority"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
 // replaceFlags make init replace the CAs or the secrets of a cluster that it has written.
@@ -59,25 +62,25 @@ func (c *initCommand) replace(flags *planFlags, s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	var plan *layout.Plan
+	var plan *deploy.Plan
 	var prepare func(dir string) error
 	next := "give " + layout.Access(c.Folder, "ca.pem") + " to all clients and Prometheus"
 	switch c.ReplaceCA {
 	case stepTrust:
-		plan, prepare = cluster.TrustPlan(c.Folder, out, hosts, cluster.Expired(c.Folder)), cluster.Trust
+		plan, prepare = deploy.For(cluster, c.Folder).TrustPlan(out, hosts, authority.Expired(cluster, c.Folder)), func(dir string) error { return folder.Trust(cluster, dir) }
 		next += ", and only then run machines replace-ca switch."
 	case stepSwitch:
-		plan, next = cluster.SwitchPlan(c.Folder, out, hosts, nil), "go on with machines replace-ca drop."
+		plan, next = deploy.For(cluster, c.Folder).SwitchPlan(out, hosts, nil), "go on with machines replace-ca drop."
 		prepare = func(dir string) error {
-			keys, err := cluster.Switch(dir, out)
-			plan = cluster.SwitchPlan(dir, out, hosts, keys) // the same steps, with keys that didn't exist before
+			keys, err := folder.Switch(cluster, dir, out)
+			plan = deploy.For(cluster, dir).SwitchPlan(out, hosts, keys) // the same steps, with keys that didn't exist before
 			return err
 		}
 	case stepDrop:
-		plan, prepare = cluster.DropPlan(c.Folder), layout.WriteAccess
+		plan, prepare = deploy.For(cluster, c.Folder).DropPlan(), folder.WriteAccess
 		next += " again, so that they drop the old CA too."
 	default:
-		plan, prepare = cluster.SecretsPlan(c.Folder), cluster.NewSecrets
+		plan, prepare = deploy.For(cluster, c.Folder).SecretsPlan(), func(dir string) error { return folder.NewSecrets(cluster, dir) }
 		next = "use the new tokens in " + layout.Access(c.Folder, tokenFile) + " and in Prometheus's folder."
 	}
 	if err = c.checkOrder(); err == nil {

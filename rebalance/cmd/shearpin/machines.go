@@ -6,10 +6,11 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a [layout.Plan], shows it, asks, and runs it.
+// machinesCommand works on the machines of a cluster that init has made. Each subcommand makes a [deploy.Plan], shows it, asks, and runs it.
 type machinesCommand struct {
 	Add           machinesAddCommand     `cmd:"" help:"Add machines, and move vbuckets to them."`
 	Replace       machinesReplaceCommand `cmd:"" help:"Replace a machine, dead or alive."`
@@ -35,10 +36,10 @@ type planFlags struct {
 }
 
 // confirm shows a plan, and fails unless the operator agrees. Call it before changing the folder.
-func (f *planFlags) confirm(plan *layout.Plan, s streams) error {
+func (f *planFlags) confirm(plan *deploy.Plan, s streams) error {
 	plan.Remind(f.Folder)
 	if f.Script {
-		fmt.Fprint(s.err, &layout.Plan{Notes: plan.Notes})
+		fmt.Fprint(s.err, &deploy.Plan{Notes: plan.Notes})
 		return nil
 	}
 	fmt.Fprintf(s.out, "The plan:\n%s\n", plan)
@@ -59,23 +60,23 @@ func awaitYes(s streams) error {
 
 // prepare takes a snapshot of the folder, and then calls write. [folderFlags.locked] restores the snapshot, unless the plan changes a machine or is printed.
 func (f *planFlags) prepare(write func() error) error {
-	if err := layout.TakeSnapshot(f.Folder); err != nil {
+	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err
 	}
 	if err := write(); err != nil {
 		return err
 	}
-	return layout.RememberUser(f.Folder, f.SSHUser)
+	return folder.RememberUser(f.Folder, f.SSHUser)
 }
 
 // execute runs a plan or prints its script, and returns the exit status.
-func (f *planFlags) execute(plan *layout.Plan, s streams) int {
+func (f *planFlags) execute(plan *deploy.Plan, s streams) int {
 	if !f.Script {
 		return f.runPlan(plan, s)
 	}
 	var err error
 	if plan.Operator, err = f.operator(); err == nil {
-		err = layout.KeepForScript(f.Folder)
+		err = folder.KeepForScript(f.Folder)
 	}
 	if err != nil {
 		return fail(err, exitFailed, s)

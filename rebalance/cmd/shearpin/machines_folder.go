@@ -8,6 +8,8 @@ import (
 	"os/exec"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/filelock"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
@@ -20,7 +22,7 @@ type folderFlags struct {
 }
 
 func (f *folderFlags) validate() error {
-	if err := layout.CheckUser(cmp.Or(f.SSHUser, "root")); err != nil {
+	if err := folder.CheckUser(cmp.Or(f.SSHUser, "root")); err != nil {
 		return badFlag("--ssh-user", printable.Text(f.SSHUser), err.Error())
 	}
 	return checkPath("--folder", f.Folder)
@@ -41,12 +43,12 @@ var errPlanRunning = errors.New("another command is working on these machines: r
 // locked runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet. If work changes the
 // folder but no machine, the folder is put back.
 func (f *folderFlags) locked(s streams, work func() int) int {
-	folder, err := os.Open(f.Folder)
+	dir, err := os.Open(f.Folder)
 	if err != nil {
 		return work() // which fails if it needs the folder
 	}
-	defer func() { _ = folder.Close() }()                                // opened only for locking, so the error doesn't matter
-	if errors.Is(filelock.Try(folder, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
+	defer func() { _ = dir.Close() }()                                // opened only for locking, so the error doesn't matter
+	if errors.Is(filelock.Try(dir, errPlanRunning), errPlanRunning) { // a file system without locks must not prevent a repair
 		return fail(errPlanRunning, exitFailed, s)
 	}
 	if err := f.restore("An earlier command was killed before it changed a machine, so %s is now as it was before.\n", s); err != nil {
@@ -56,30 +58,30 @@ func (f *folderFlags) locked(s streams, work func() int) int {
 	if err := f.restore("The folder %s is as it was before this command.\n", s); err != nil {
 		return fail(err, exitFailed, s)
 	}
-	if exit != exitComplete && layout.BeforeScripts.Exists(f.Folder) {
+	if exit != exitComplete && folder.BeforeScripts.Exists(f.Folder) {
 		fmt.Fprintln(s.err, advice.ScriptNotRun(f.Folder))
 	}
 	return exit
 }
 
 func (f *folderFlags) restore(format string, s streams) error {
-	restored, err := layout.BeforeCommand.Restore(f.Folder)
+	restored, err := folder.BeforeCommand.Restore(f.Folder)
 	if restored && err == nil {
 		fmt.Fprintf(s.err, format, f.Folder)
 	}
 	return err
 }
 
-func (f *folderFlags) operator() (o layout.Operator, err error) {
+func (f *folderFlags) operator() (o deploy.Operator, err error) {
 	if o.User = f.SSHUser; o.User == "" {
-		o.User, err = layout.ReadUser(f.Folder)
+		o.User, err = folder.ReadUser(f.Folder)
 	}
 	o.Program, _ = os.Executable() // if that is unknown, the plan looks in the PATH
 	return o, err
 }
 
 // runPlan runs a plan, and returns the exit status.
-func (f *folderFlags) runPlan(plan *layout.Plan, s streams) int {
+func (f *folderFlags) runPlan(plan *deploy.Plan, s streams) int {
 	var err error
 	if plan.Operator, err = f.operator(); err != nil {
 		return fail(err, exitUsage, s)
@@ -129,12 +131,12 @@ func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
 		return false, fail(err, exitFailed, s)
 	}
 	defer func() { _ = os.RemoveAll(fetched) }() // it has no secrets in the clear
-	if exit := c.runPlan(cluster.FetchPlan(fetched), s); exit != exitComplete {
+	if exit := c.runPlan(deploy.For(cluster, c.Folder).FetchPlan(fetched), s); exit != exitComplete {
 		return false, exit
 	}
-	change, err := cluster.Update(c.Folder, fetched, c.From)
+	change, err := folder.Update(cluster, c.Folder, fetched, c.From)
 	if err == nil {
-		err = layout.RememberUser(c.Folder, c.SSHUser)
+		err = folder.RememberUser(c.Folder, c.SSHUser)
 	}
 	switch {
 	case err != nil:
@@ -142,7 +144,7 @@ func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
 	case change == "":
 		fmt.Fprintf(s.out, "%s is up to date with the machines that answer.\n", c.Folder)
 	default:
-		fmt.Fprintf(s.out, "Fetched from %s\nThe files that this has replaced are in %s.\n", change, layout.Outdated(c.Folder))
+		fmt.Fprintf(s.out, "Fetched from %s\nThe files that this has replaced are in %s.\n", change, folder.Outdated(c.Folder))
 	}
 	return change != "", exitComplete
 }
@@ -150,9 +152,9 @@ func (c *machinesUpdateCommand) update(s streams) (updated bool, exit int) {
 func (c *machinesCancelCommand) validate() error { return checkPath("--folder", c.Folder) }
 
 func (c *machinesCancelCommand) run(s streams) int {
-	folder, killed := &folderFlags{Folder: c.Folder}, layout.BeforeCommand.Exists(c.Folder)
-	return folder.locked(s, func() int {
-		restored, err := layout.BeforeScripts.Restore(c.Folder)
+	flags, killed := &folderFlags{Folder: c.Folder}, folder.BeforeCommand.Exists(c.Folder)
+	return flags.locked(s, func() int {
+		restored, err := folder.BeforeScripts.Restore(c.Folder)
 		switch {
 		case err != nil:
 			return fail(err, exitFailed, s)
@@ -160,7 +162,7 @@ func (c *machinesCancelCommand) run(s streams) int {
 			fmt.Fprintf(s.out, "%s is as it was before. Delete the scripts that were printed since.\n", c.Folder)
 			return exitComplete
 		}
-		cluster, err := folder.cluster()
+		cluster, err := flags.cluster()
 		if err != nil {
 			return fail(err, exitUsage, s)
 		}
@@ -169,7 +171,7 @@ func (c *machinesCancelCommand) run(s streams) int {
 }
 
 func (c *machinesSealCommand) run(s streams) int {
-	sealed, err := layout.Seal(c.Folder)
+	sealed, err := folder.Seal(c.Folder)
 	if err == nil {
 		_, err = s.out.Write(sealed)
 	}

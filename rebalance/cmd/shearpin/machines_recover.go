@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
 // machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum for good.
@@ -50,12 +52,12 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	plan := cluster.ChangePlan(c.Folder)
+	plan := deploy.For(cluster, c.Folder).ChangePlan()
 	if begins { // even for --script, because the folder is about to get a new password
 		var forecast strings.Builder
 		captured := s
 		captured.out = &forecast
-		if exit := c.runPlan(cluster.ForecastPlan(c.Folder), captured); exit != exitComplete {
+		if exit := c.runPlan(deploy.For(cluster, c.Folder).ForecastPlan(), captured); exit != exitComplete {
 			fmt.Fprint(s.err, &forecast)
 			return exit
 		}
@@ -70,7 +72,7 @@ func (c *machinesRecoverCommand) rebuild(s streams) int {
 			return fail(err, exitFailed, s)
 		}
 	}
-	if err := c.prepare(func() error { return cluster.Write(c.Folder, false) }); err != nil {
+	if err := c.prepare(func() error { return folder.Write(cluster, c.Folder, false) }); err != nil {
 		return fail(err, exitFailed, s)
 	}
 	return c.execute(plan, s)

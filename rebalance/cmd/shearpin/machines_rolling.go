@@ -15,6 +15,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
@@ -51,7 +53,7 @@ func (f *rollingFlags) validate() error {
 }
 
 func (c *machinesRestartCommand) run(s streams) int {
-	work := layout.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, AddBackTimeout: min(c.Timeout, longestAddBack)}
+	work := deploy.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, AddBackTimeout: min(c.Timeout, longestAddBack)}
 	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
@@ -60,11 +62,11 @@ func (c *machinesUpgradeCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	work := layout.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents))}
+	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents))}
 	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
-func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
+func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	cluster, err := f.cluster()
 	if err == nil {
 		err = cluster.CheckFinished()
@@ -76,7 +78,7 @@ func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	if !f.Script { // with an outdated folder, the managers would be the wrong ones to ask
-		if exit := f.runPlan(cluster.CheckPlan(f.Folder), s); exit != exitComplete {
+		if exit := f.runPlan(deploy.For(cluster, f.Folder).CheckPlan(), s); exit != exitComplete {
 			return exit
 		}
 	}
@@ -97,11 +99,11 @@ func (f *rollingFlags) roll(work layout.Rolling, s streams) int {
 	if exit := f.execute(plan, s); exit != exitComplete {
 		return exit
 	}
-	return finish(errors.Join(layout.WriteAccess(f.Folder), layout.RememberUser(f.Folder, f.SSHUser)), s)
+	return finish(errors.Join(folder.WriteAccess(f.Folder), folder.RememberUser(f.Folder, f.SSHUser)), s)
 }
 
 // rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
-func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, status client.Status) (*layout.Plan, error) {
+func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, status client.Status) (*deploy.Plan, error) {
 	hosts := layout.Names(cluster.Hosts)
 	var members []string
 	for _, m := range status.Members {
@@ -113,7 +115,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work layout.Rolling, statu
 		return nil, fmt.Errorf("the folder has the machines %q, but the cluster has the nodes %q: finish adding or retiring machines first", hosts, members)
 	}
 	work.Leader = leadingHost(cluster.Hosts, status.Managers)
-	plan := cluster.RollingPlan(dir, work)
+	plan := deploy.For(cluster, dir).RollingPlan(work)
 	note := func(format string, args ...any) {
 		plan.Notes = append(plan.Notes, printable.Text(fmt.Sprintf(format, args...)))
 	}

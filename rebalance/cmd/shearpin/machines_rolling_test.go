@@ -11,6 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
 )
 
 // settledCluster has three machines, and n1 leads.
@@ -63,7 +64,7 @@ func TestAMachineIsOnlyRestartedIfTheClusterCanSpareIt(t *testing.T) {
 
 func TestARollingPlanSaysWhatClientsWillNotice(t *testing.T) {
 	cluster, status := settledCluster()
-	shown := func(work layout.Rolling) string {
+	shown := func(work deploy.Rolling) string {
 		plan, err := rollingPlan(cluster, "cluster", work, status)
 		if err != nil {
 			return err.Error()
@@ -72,15 +73,15 @@ func TestARollingPlanSaysWhatClientsWillNotice(t *testing.T) {
 	}
 	for replicas, want := range []string{"accept the downtime with --in-place", "durable writes to a node's vbuckets pause", "including durable ones"} {
 		status.Buckets[0].Replicas = replicas
-		assert.Contains(t, shown(layout.Rolling{}), want)
-		assert.Contains(t, shown(layout.Rolling{InPlace: true}), "clients can't use its vbuckets")
-		assert.Regexp(t, `(?s)n0: install.*n2: install.*n1: install.*are delayed`, shown(layout.Rolling{Package: "new.deb"}))
+		assert.Contains(t, shown(deploy.Rolling{}), want)
+		assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "clients can't use its vbuckets")
+		assert.Regexp(t, `(?s)n0: install.*n2: install.*n1: install.*are delayed`, shown(deploy.Rolling{Package: "new.deb"}))
 	}
 	status.Buckets[0].Kind = rebalance.Ephemeral
-	assert.Contains(t, shown(layout.Rolling{InPlace: true}), "may lack the last plain writes")
+	assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "may lack the last plain writes")
 	status.Buckets[0].Replicas = 0
-	assert.Contains(t, shown(layout.Rolling{InPlace: true}), "a restart would empty it")
-	assert.Contains(t, shown(layout.Rolling{Package: "new.deb"}), "clients keep working", "an upgrade restarts no engine")
+	assert.Contains(t, shown(deploy.Rolling{InPlace: true}), "a restart would empty it")
+	assert.Contains(t, shown(deploy.Rolling{Package: "new.deb"}), "clients keep working", "an upgrade restarts no engine")
 	status.Members = status.Members[:2]
-	require.Contains(t, shown(layout.Rolling{}), "finish adding or retiring machines first")
+	require.Contains(t, shown(deploy.Rolling{}), "finish adding or retiring machines first")
 }

@@ -3,7 +3,7 @@ package main
 import (
 	"os"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
 )
 
 // relistCommand is how init's scripts update a configuration on a machine without losing the edits that were made there.
@@ -19,7 +19,7 @@ func (c *relistCommand) validate() error { return nil }
 func (c *relistCommand) run(s streams) int {
 	fresh, err := os.ReadFile(c.From)
 	if err == nil {
-		err = layout.Relist(c.To, fresh, c.Nodes, c.Managers)
+		err = configs.Relist(c.To, fresh, c.Nodes, c.Managers)
 	}
 	return finish(err, s)
 }

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
-	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
@@ -42,15 +41,15 @@ type Leaving struct {
 }
 
 const (
-	// finished is the file to which a script writes its ID when it is done.
-	finished = "finished"
-	// retired has the folders of retired hosts, which may have the operator's edits.
-	retired = "retired"
+	// Finished is the file to which a script writes its ID when it is done.
+	Finished = "finished"
+	// Retired has the folders of retired hosts, which may have the operator's edits.
+	Retired = "retired"
 )
 
 // readFinished notes whether the script of the latest change has run to its end.
 func (c *Cluster) readFinished(dir string) error {
-	id, err := os.ReadFile(filepath.Join(dir, private, finished))
+	id, err := os.ReadFile(filepath.Join(dir, Private, Finished))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -58,33 +57,49 @@ func (c *Cluster) readFinished(dir string) error {
 	return nil
 }
 
+// IsUnfinished reports whether the script of the latest change has yet to finish.
+func (c *Cluster) IsUnfinished() bool { return c.unfinished }
+
+// ChangedLists returns the nodes whose entries in existing configurations are out of date, and
+// whether the lists of managers are.
+func (c *Cluster) ChangedLists() (nodes []string, managers bool) {
+	switch {
+	case !c.stored:
+		return nil, false
+	case c.unfinished:
+		return c.Change.Nodes(), c.Change.ChangesManagers()
+	}
+	return c.Request.Added, false
+}
+
 // CheckFinished fails while the script of a change is unfinished, because the machines' files must not be replaced until then.
 func (c *Cluster) CheckFinished() error {
 	if c.unfinished {
-		return unfinished(c.changeCommand())
+		return FinishFirst(c.ChangeCommand())
 	}
 	return nil
 }
 
-func unfinished(command string) error {
+// FinishFirst returns the error for a command that has to wait for an unfinished change.
+func FinishFirst(command string) error {
 	return errors.New("machines are being replaced: finish that first, with: " + command)
 }
 
-// changeCommand returns the command line that asks for all of the change.
-func (c *Cluster) changeCommand() string {
-	leaving := lists.Union(texts(c.Change.Leaving, Leaving.name))
-	joining := arguments(c.named(c.Change.Joining))
+// ChangeCommand returns the command line that asks for all of the change.
+func (c *Cluster) ChangeCommand() string {
+	leaving := lists.Union(Texts(c.Change.Leaving, Leaving.name))
+	joining := Arguments(c.Named(c.Change.Joining))
 	switch {
 	case c.Change.Recovery != nil:
-		return commandLine("recover "+strings.Join(leaving, ","), joining...)
+		return CommandLine("recover "+strings.Join(leaving, ","), joining...)
 	case len(leaving) > 0 && len(joining) > 0:
-		return commandLine("replace "+strings.Join(leaving, ","), joining...)
+		return CommandLine("replace "+strings.Join(leaving, ","), joining...)
 	case len(leaving) > 0:
-		return commandLine("retire", leaving...)
+		return CommandLine("retire", leaving...)
 	case c.Change.IntoEtcd:
-		return commandLine("add --managers 3", joining...)
+		return CommandLine("add --managers 3", joining...)
 	}
-	return commandLine("add", joining...)
+	return CommandLine("add", joining...)
 }
 
 // checkIntent refuses a request that would also carry out a recovery or a retirement that it doesn't ask for. The exception is a request that retires a
@@ -93,20 +108,20 @@ func (c *Cluster) checkIntent(retire []string, repeats bool) error {
 	if !c.unfinished || c.recovering || len(c.Change.Leaving) == 0 {
 		return nil
 	}
-	change, failed := c.Change, c.named(retire)
+	change, failed := c.Change, c.Named(retire)
 	switch {
 	case change.Recovery == nil && !slices.ContainsFunc(change.Leaving, func(l Leaving) bool { return !slices.Contains(retire, l.Name) }):
 		return nil
-	case repeats && !change.allLost() && slices.Contains(retire, change.Leaving[len(change.Leaving)-1].Name):
+	case repeats && !change.AllLost() && slices.Contains(retire, change.Leaving[len(change.Leaving)-1].Name):
 		return nil // this request was the last to extend the change
 	case repeats || len(failed) == 0:
 		return c.CheckFinished()
 	}
-	c.presumedDown = slices.DeleteFunc(failed, func(h Host) bool { return slices.Contains(change.Joining, h.Name) })
+	c.Request.PresumedDown = slices.DeleteFunc(failed, func(h Host) bool { return slices.Contains(change.Joining, h.Name) })
 	return nil
 }
 
-// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports whether [Cluster.ChangePlan] is needed. If not,
+// Alter retires and adds hosts, and sets the number of managers unless managers is 0. It reports whether a [Change] is needed. If not,
 // it has changed nothing, and the caller should use [Cluster.Add].
 func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int) (bool, error) {
 	grows := managers > c.Managers
@@ -114,7 +129,7 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	if err := c.checkIntent(retire, repeats); err != nil {
 		return false, err
 	}
-	c.resumes = c.unfinished
+	c.Request.Resumes = c.unfinished
 	switch {
 	case managers != 0 && managers < c.Managers:
 		return false, fmt.Errorf("the cluster has %d managers, and that number cannot be reduced", c.Managers)
@@ -129,11 +144,11 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 		return false, err
 	}
 	if c.unfinished {
-		c.extends = c.changeCommand()
+		c.Request.Extends = c.ChangeCommand()
 	} else {
 		c.Change = &Change{}
 	}
-	change, before := c.Change, Names(c.managers())
+	change, before := c.Change, Names(c.ManagerHosts())
 	change.ID, change.IntoEtcd = rand.Text(), change.IntoEtcd || grows
 	c.Format, c.Managers, c.unfinished = format, max(c.Managers, managers), true
 	for _, name := range retire {
@@ -152,7 +167,7 @@ func (c *Cluster) Alter(dir string, retire []string, hosts []Host, managers int)
 	}
 	change.Joining = append(change.Joining, Names(added)...)
 	c.Hosts = slices.Concat(c.Hosts[:len(staying)], c.Hosts[others:], c.Hosts[len(staying):others]) // new hosts are the first to get a manager
-	change.Promoted = append(change.Promoted, Names(c.managers())[len(staying):]...)
+	change.Promoted = append(change.Promoted, Names(c.ManagerHosts())[len(staying):]...)
 	return true, c.checkChange(grows)
 }
 
@@ -181,7 +196,7 @@ func (c *Cluster) retire(dir, name string, manager bool) error {
 		}
 		return fmt.Errorf("cannot retire %q: the hosts are %s", name, strings.Join(Names(c.Hosts), ", "))
 	}
-	key, err := agentKey(filepath.Join(dir, private), name)
+	key, err := AgentKey(filepath.Join(dir, Private), name)
 	if err != nil {
 		return err
 	}
@@ -194,64 +209,46 @@ func (c *Cluster) retire(dir, name string, manager bool) error {
 }
 
 func (c *Cluster) checkChange(grows bool) error {
-	reuses := slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return len(c.successors(l)) > 0 })
+	reuses := slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return len(c.Successors(l)) > 0 })
 	switch {
 	case len(c.Hosts) == 0:
 		return errors.New("the last host cannot be retired without a new one")
 	case grows && len(c.Hosts) < c.Managers:
 		return fmt.Errorf("%d managers need as many hosts", c.Managers)
-	case c.Managers > 1 && len(c.stayingManagers()) == 0:
+	case c.Managers > 1 && len(c.StayingManagers()) == 0:
 		return errors.New("none of the running managers would be left: finish adding managers first")
-	case len(c.stayingManagers()) == 0 && reuses:
+	case len(c.StayingManagers()) == 0 && reuses:
 		return errors.New("the only manager's successor needs a name and an address of its own")
 	}
-	return c.check()
+	return c.Check()
 }
 
-// successors returns the hosts that reuse the name or address of a retired host. They can only start once the retired host is gone.
-func (c *Cluster) successors(l Leaving) []Host {
+// Successors returns the hosts that reuse the name or address of a retired host. They can only start once the retired host is gone.
+func (c *Cluster) Successors(l Leaving) []Host {
 	return slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return h.Name != l.Name && canonical(h.Address) != canonical(l.Address) })
 }
 
-func (c *Cluster) stayingManagers() []Host {
-	return slices.DeleteFunc(slices.Clone(c.managers()), func(h Host) bool { return slices.Contains(c.Change.Promoted, h.Name) })
+// StayingManagers returns the hosts that run a manager both before and after the change.
+func (c *Cluster) StayingManagers() []Host {
+	return slices.DeleteFunc(slices.Clone(c.ManagerHosts()), func(h Host) bool { return slices.Contains(c.Change.Promoted, h.Name) })
 }
 
-// changesManagers reports whether the list of managers changes.
-func (ch *Change) changesManagers() bool {
+// ChangesManagers reports whether the list of managers changes.
+func (ch *Change) ChangesManagers() bool {
 	return len(ch.Promoted) > 0 || slices.ContainsFunc(ch.Leaving, func(l Leaving) bool { return l.Manager })
 }
 
-// nodes returns the names of the nodes that leave or join.
-func (ch *Change) nodes() []string {
-	return slices.Sorted(slices.Values(lists.Union(ch.Joining, texts(ch.Leaving, Leaving.name))))
+// Nodes returns the names of the nodes that leave or join.
+func (ch *Change) Nodes() []string {
+	return slices.Sorted(slices.Values(lists.Union(ch.Joining, Texts(ch.Leaving, Leaving.name))))
 }
 
-// clearRetired removes the keys and folders of retired hosts, so that a successor with the same name gets new keys. It stores cluster.json before
-// and after, so that an interruption neither leaves a listed host without keys, nor lets a later call delete the successor's keys.
-func (c *Cluster) clearRetired(dir string) error {
-	if c.Change == nil {
-		return nil
-	}
-	privateDir := filepath.Join(dir, private)
-	for i, l := range c.Change.Leaving {
-		if l.Cleared {
-			continue
-		}
-		if err := errors.Join(c.store(privateDir), atomicfile.MkdirAll(filepath.Join(privateDir, retired), 0o700)); err != nil {
-			return err
-		}
-		errs := []error{atomicfile.Rename(filepath.Join(dir, l.Name), filepath.Join(privateDir, retired, fmt.Sprintf("%s.%.8s", l.Name, l.Key)))}
-		for _, kind := range []string{"agent-", "engine-", "manager-", "etcd/etcd-"} {
-			errs = append(errs, os.Remove(filepath.Join(privateDir, kind+l.Name+".pem")), os.Remove(filepath.Join(privateDir, kind+l.Name+".key")))
-		}
-		if err := errors.Join(slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, fs.ErrNotExist) })...); err != nil {
-			return err
-		}
-		c.Change.Leaving[i].Cleared = true
-		if err := c.store(privateDir); err != nil {
-			return err
-		}
-	}
-	return nil
+func (l Leaving) name() string { return l.Name }
+
+// Host returns the retired host, without its group.
+func (l Leaving) Host() Host { return Host{Name: l.Name, Address: l.Address} }
+
+// WithoutSuccessor returns the retired hosts whose names and addresses are not reused.
+func (c *Cluster) WithoutSuccessor() []Leaving {
+	return slices.DeleteFunc(slices.Clone(c.Change.Leaving), func(l Leaving) bool { return len(c.Successors(l)) > 0 })
 }

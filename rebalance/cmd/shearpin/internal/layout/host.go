@@ -4,9 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"unicode"
@@ -84,7 +86,7 @@ func checkAddress(address string) error {
 func checkLikelyMistakes(h Host, known []Host) error {
 	var nodes []rebalance.Node
 	for _, one := range append([]Host{h}, known...) {
-		nodes = append(nodes, rebalance.Node{Name: one.Name, Addr: Host{Address: canonical(one.Address)}.at(enginePort), Group: one.Group})
+		nodes = append(nodes, rebalance.Node{Name: one.Name, Addr: Host{Address: canonical(one.Address)}.At(EnginePort), Group: one.Group})
 	}
 	switch mistakes := config.LikelyMistakes(nodes[0], nodes[1:]); {
 	case len(mistakes) == 0:
@@ -138,7 +140,7 @@ func (c *Cluster) SetAddresses(others map[string][]string) (renew bool, err erro
 		if !slices.Contains(Names(c.Hosts), name) {
 			return false, fmt.Errorf("there is no host %q for the addresses: the hosts are %s", name, strings.Join(Names(c.Hosts), ", "))
 		}
-		renew = renew || !slices.Contains(c.added, name) && !slices.Equal(c.Addresses[name], others[name])
+		renew = renew || !slices.Contains(c.Request.Added, name) && !slices.Equal(c.Addresses[name], others[name])
 		c.setAddresses(name, others[name])
 	}
 	// Hosts may share additional addresses, such as a gateway's. But a certificate for another host's main address would allow impersonating it.
@@ -163,21 +165,37 @@ func (c *Cluster) setAddresses(name string, others []string) {
 	c.Format, c.Addresses[name] = format, others // an earlier release would issue certificates without them
 }
 
-// addresses returns all addresses that a host's certificates are for, its own first.
-func (c *Cluster) addresses(h Host) []string {
+// AllAddresses returns all addresses that a host's certificates are for, its own first.
+func (c *Cluster) AllAddresses(h Host) []string {
 	return append([]string{h.Address}, c.Addresses[h.Name]...)
 }
 
 // Names returns the names of hosts.
-func Names(hosts []Host) []string { return texts(hosts, func(h Host) string { return h.Name }) }
+func Names(hosts []Host) []string { return Texts(hosts, func(h Host) string { return h.Name }) }
 
-func addressesOf(hosts []Host) []string {
-	return texts(hosts, func(h Host) string { return h.Address })
+// AddressesOf returns the main addresses of hosts.
+func AddressesOf(hosts []Host) []string {
+	return Texts(hosts, func(h Host) string { return h.Address })
 }
 
-func texts[T any](items []T, text func(T) string) (all []string) {
+// Texts returns the text of each item.
+func Texts[T any](items []T, text func(T) string) (all []string) {
 	for _, item := range items {
 		all = append(all, text(item))
 	}
 	return all
 }
+
+// The ports of a machine. EnginePort and ManagementPort are the TLS ports that SDKs expect.
+const (
+	SystemPort     = 11206
+	EnginePort     = 11207
+	AgentPort      = 11220
+	ControlPort    = 8092
+	MetricsPort    = 8093 // of the agent
+	PeerPort       = 2380
+	ManagementPort = 18091
+)
+
+// At returns the address of one of the host's ports.
+func (h Host) At(port int) string { return net.JoinHostPort(h.Address, strconv.Itoa(port)) }

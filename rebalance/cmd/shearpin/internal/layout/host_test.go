@@ -1,49 +1,33 @@
 package layout
 
 import (
-	"crypto/tls"
-	"os"
-	"path/filepath"
 	"testing"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
-
-	"github.com/shearpin/shearpin/test/long"
 )
 
-func TestCertificatesHaveAllAddressesOfTheirHost(t *testing.T) {
-	long.Only(t)
-	dir, c := t.TempDir(), New(3, "embedded", "orders")
-	_, err := c.Add([]Host{{"n0", "10.0.0.1", ""}, {"n1", "10.0.0.2", ""}, {"n2", "10.0.0.3", ""}})
-	require.NoError(t, err)
-	c.Format = 2
-	require.NoError(t, c.Write(dir, false))
-	c, err = Read(dir)
-	require.NoError(t, err)
-
-	renew, err := c.SetAddresses(map[string][]string{"n1": {"10.0.1.2", "db1.example.com"}})
-	require.NoError(t, err)
-	assert.True(t, renew)
-	require.NoError(t, c.Write(dir, renew))
-	for _, name := range []string{"etcd", "engine", "control"} {
-		pair, err := tls.LoadX509KeyPair(filepath.Join(dir, "n1", name+".pem"), filepath.Join(dir, "n1", name+".key"))
-		require.NoError(t, err)
-		for _, address := range []string{"10.0.0.2", "10.0.1.2", "db1.example.com"} {
-			require.NoError(t, pair.Leaf.VerifyHostname(address), name)
+func TestAnAddressThatNoMachineCanHaveIsRefused(t *testing.T) {
+	known := []Host{{"a", "fd00::1", ""}, {"b", "db1.example.com", ""}, {"c", "10.0.0.1", ""}, {"old", "10.0.0", ""}}
+	add := func(text string) error {
+		h, err := ParseHost(text)
+		if err == nil {
+			_, err = (&Cluster{Hosts: known}).Add([]Host{h})
 		}
+		return err
 	}
-	stored, err := os.ReadFile(filepath.Join(dir, private, description))
-	require.NoError(t, err)
-	fixture, err := os.ReadFile("testdata/adds_back/" + description)
-	require.NoError(t, err)
-	assert.JSONEq(t, string(fixture), string(stored))
-
-	c, err = Read(dir)
-	require.NoError(t, err)
-	_, err = c.Alter(dir, []string{"n1"}, []Host{{"n1", "10.0.0.4", ""}}, 0)
-	require.NoError(t, err)
-	assert.Empty(t, c.Addresses, "a successor inherits none")
+	for address, want := range map[string]string{
+		"10.0.0.256": "four numbers", "10.0.1": "four numbers", "010.000.000.001": "four numbers", "0x0a000001": "four numbers",
+		"0.0.0.0": "no machine", "::": "no machine", "224.0.0.1": "no machine", "255.255.255.255": "no machine",
+		"127.0.0.2": "loopback", "LocalHost.": "loopback", "10.0.0.4,10.0.0.5": "--addresses",
+		"db1..example.com": "each part", "db-.example.com": "each part",
+		"FD00:0::1": "conflicts", "DB1.example.com.": "conflicts", "::ffff:10.0.0.1": "conflicts",
+		"10.0.0.2\r": "carriage return", "\uFEFF10.0.0.2": "byte order mark", "10.0.0.2\u00A0": "no-break space", "10.0.0.2\x7f": "U+007F",
+	} {
+		require.ErrorContains(t, add("new="+address), want, address)
+	}
+	for _, text := range []string{"new=1db.example.com.", "new=fd00::2,east", "old=10.0.0"} {
+		require.NoError(t, add(text))
+	}
 }
 
 func TestOtherAddressesAreChecked(t *testing.T) {

@@ -1,5 +1,10 @@
-// Package layout writes the files of a whole cluster: a folder for each machine, with its configurations, certificates and secrets. It also
-// plans the work on those machines: see [Plan].
+// Package layout describes a cluster's machines, the changes to them, and the paths in the
+// operator's folder. The packages below it each do one job with that description:
+//
+//   - authority issues certificates and replaces CAs.
+//   - configs writes and edits the machines' configurations, and prometheus those of Prometheus.
+//   - folder puts these files together, and keeps copies of the folder.
+//   - deploy plans and runs the work on the machines.
 package layout
 
 import (
@@ -44,24 +49,31 @@ type Cluster struct {
 	stored, unfinished bool
 	// recovering lets [Cluster.Alter] retire the machines of several managers at once.
 	recovering bool
-	// resumes means that [Cluster.Alter] has found the change unfinished. If it has added to the change, extends is the command line of the earlier part, and
-	// presumedDown has the hosts that may only be retired now if they have failed.
-	resumes      bool
-	extends      string
-	presumedDown []Host
-	// added names the hosts that the last call of [Cluster.Add] has added.
-	added []string
+	// Request is set by [Cluster.Alter] and [Cluster.Add].
+	Request Request `json:"-"`
+}
+
+// Request describes how the current command relates to the stored cluster.
+type Request struct {
+	// Added names the hosts that are new.
+	Added []string
+	// Resumes means that an earlier change was unfinished.
+	Resumes bool
+	// Extends is the command line of that change, if this command adds to it.
+	Extends string
+	// PresumedDown has the hosts that may only be retired now if they have failed.
+	PresumedDown []Host
 }
 
 // New returns a cluster without hosts. The user is @ns_server, the only one that may open streams when a bucket is nearly out of memory.
 func New(managers int, daemon, bucket string) *Cluster {
-	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: systemPort, AddsBack: true}
+	return &Cluster{Format: format, Managers: managers, Daemon: daemon, Bucket: bucket, User: "@ns_server", SystemPort: SystemPort, AddsBack: true}
 }
 
-// private is the folder with everything that stays on the operator's machine. No host can have its name.
+// Private is the folder with everything that stays on the operator's machine. No host can have its name.
 const (
-	private     = "_private"
-	description = "cluster.json"
+	Private     = "_private"
+	Description = "cluster.json"
 	// format 1 has neither User nor SystemPort. Such a folder keeps its format, so that the release that made it can still use it, until it
 	// needs Addresses or a Change, which came with format 3.
 	format = 3
@@ -69,7 +81,7 @@ const (
 
 // Read returns the cluster that a folder was written for, or nil if there is none.
 func Read(dir string) (*Cluster, error) {
-	path := filepath.Join(dir, private, description)
+	path := filepath.Join(dir, Private, Description)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // a new cluster
@@ -104,13 +116,14 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 				h.Name, h.Address, c.Hosts[i].Name, c.Hosts[i].Address)
 		}
 	}
-	if c.added = Names(added); len(added) > 0 && !c.unfinished {
+	if c.Request.Added = Names(added); len(added) > 0 && !c.unfinished {
 		c.Change = nil // the last change's script would mistake a new host that reuses a name for the retired host
 	}
 	return added, nil
 }
 
-func (c *Cluster) check() error {
+// Check refuses a cluster that cannot work.
+func (c *Cluster) Check() error {
 	switch {
 	case len(c.Hosts) == 0:
 		return errors.New("a cluster needs at least one host")
@@ -124,11 +137,14 @@ func (c *Cluster) check() error {
 	return nil
 }
 
-func (c *Cluster) managers() []Host { return c.Hosts[:min(c.Managers, len(c.Hosts))] }
+// ManagerHosts returns the hosts that run a manager.
+func (c *Cluster) ManagerHosts() []Host { return c.Hosts[:min(c.Managers, len(c.Hosts))] }
 
-func (c *Cluster) manages(h Host) bool { return slices.Contains(c.managers(), h) }
+// HasManager reports whether a host runs a manager.
+func (c *Cluster) HasManager(h Host) bool { return slices.Contains(c.ManagerHosts(), h) }
 
-func (c *Cluster) hasEtcd(h Host) bool { return c.Managers > 1 && c.manages(h) }
+// HasEtcd reports whether a host runs a member of etcd.
+func (c *Cluster) HasEtcd(h Host) bool { return c.Managers > 1 && c.HasManager(h) }
 
 // CheckIntact refuses a folder that has machines' files, but lacks a CA, a secret or cluster.json. Generating a new CA or password would lock the
 // machines out of their own cluster.
@@ -148,11 +164,11 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if slices.ContainsFunc(configurations, func(path string) bool {
 		return !slices.ContainsFunc(c.Hosts, func(h Host) bool { return h.Name == filepath.Dir(path) })
 	}) {
-		needed = append(needed, description)
+		needed = append(needed, Description)
 	}
 	var missing []string
 	for _, name := range needed {
-		switch file, err := os.Stat(filepath.Join(dir, private, name)); {
+		switch file, err := os.Stat(filepath.Join(dir, Private, name)); {
 		case errors.Is(err, fs.ErrNotExist), err == nil && file.Size() == 0:
 			missing = append(missing, name)
 		case err != nil:
@@ -162,7 +178,7 @@ func (c *Cluster) CheckIntact(dir string) error {
 	if len(missing) > 0 {
 		return fmt.Errorf("%s belongs to an existing cluster, but %s lacks %s: put the files back, see the runbook \"The private folder is lost\", "+
 			"or use another --folder for a new cluster",
-			dir, filepath.Join(dir, private), strings.Join(missing, ", "))
+			dir, filepath.Join(dir, Private), strings.Join(missing, ", "))
 	}
 	return nil
 }
@@ -171,4 +187,42 @@ func (c *Cluster) CheckIntact(dir string) error {
 func (c *Cluster) etcdIsNew(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, c.Hosts[0].Name, "etcd-ca.pem"))
 	return c.unfinished && c.Change.IntoEtcd && errors.Is(err, fs.ErrNotExist)
+}
+
+// Store writes cluster.json.
+func (c *Cluster) Store(privateDir string) error {
+	text, err := json.MarshalIndent(c, "", "  ")
+	if err != nil {
+		return err
+	}
+	return WriteFile(filepath.Join(privateDir, Description), text, 0o600)
+}
+
+// Without splits the hosts into those named in leftOut, which a plan skips, and the rest.
+func (c *Cluster) Without(leftOut []string) (out, rest []Host, err error) {
+	for _, name := range leftOut {
+		if !slices.Contains(Names(c.Hosts), name) {
+			return nil, nil, fmt.Errorf("cannot leave out %q: the hosts are %s", name, strings.Join(Names(c.Hosts), ", "))
+		}
+	}
+	rest = slices.DeleteFunc(slices.Clone(c.Hosts), func(h Host) bool { return slices.Contains(leftOut, h.Name) })
+	if 2*len(c.ManagersAmong(rest)) <= len(c.ManagerHosts()) {
+		return nil, nil, errors.New("more than half of the managers' machines must take part")
+	}
+	return c.Named(leftOut), rest, nil
+}
+
+// ManagersAmong returns those of the hosts that run a manager.
+func (c *Cluster) ManagersAmong(hosts []Host) []Host {
+	return slices.DeleteFunc(slices.Clone(hosts), func(h Host) bool { return !c.HasManager(h) })
+}
+
+// Named returns the hosts with these names, each once.
+func (c *Cluster) Named(wanted []string) (hosts []Host) {
+	for i, name := range wanted {
+		if at := slices.Index(Names(c.Hosts), name); at >= 0 && !slices.Contains(wanted[:i], name) {
+			hosts = append(hosts, c.Hosts[at])
+		}
+	}
+	return hosts
 }

@@ -1,4 +1,6 @@
-package layout
+// Package deploy plans the work on a cluster's machines as named steps, and runs it over ssh. See
+// [Plan].
+package deploy
 
 import (
 	"cmp"
@@ -11,8 +13,19 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
+
+// Planner makes the plans for one cluster.
+type Planner struct {
+	*layout.Cluster
+
+	dir string
+}
+
+// For returns the planner for a cluster and its folder.
+func For(c *layout.Cluster, dir string) Planner { return Planner{c, dir} }
 
 // Plan is an operation on a cluster's machines. Making a plan touches neither files nor machines. A plan that has stopped, even in the middle of a
 // step, must be safe to run again from its beginning.
@@ -162,5 +175,5 @@ func (c Command) shell() string {
 	if len(c.Input) == 0 {
 		return line
 	}
-	return fmt.Sprintf("{ %s; } | %s", strings.Join(texts(c.Input, Command.shell), "; "), line)
+	return fmt.Sprintf("{ %s; } | %s", strings.Join(layout.Texts(c.Input, Command.shell), "; "), line)
 }

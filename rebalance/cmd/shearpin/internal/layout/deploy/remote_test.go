@@ -1,4 +1,4 @@
-package layout
+package deploy
 
 import (
 	"os"
@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -30,7 +31,7 @@ func runShell(t *testing.T, user, shell string) (string, error) {
 
 func TestANoisyShellChangesNothing(t *testing.T) {
 	inDirectories(t)
-	a, b := Host{Address: "a"}, Host{Address: "b"}
+	a, b := layout.Host{Address: "a"}, layout.Host{Address: "b"}
 	for _, user := range []string{"root", "admin"} {
 		p := &Plan{Operator: Operator{User: user}}
 		p.add("Yes", on(a, `echo "it's done"`), Condition{Command: on(a, "true")})
@@ -45,7 +46,7 @@ func TestANoisyShellChangesNothing(t *testing.T) {
 func TestAnAnswerThatIsNeitherYesNorNoStopsThePlan(t *testing.T) {
 	inDirectories(t)
 	for _, condition := range []string{"echo chatter", "exit 0"} {
-		said, err := runPlan(t, &Plan{Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(Host{Address: "a"}, condition)}}}}})
+		said, err := runPlan(t, &Plan{Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, condition)}}}}})
 		require.Error(t, err, said)
 		assert.Contains(t, said, "neither yes nor no")
 	}

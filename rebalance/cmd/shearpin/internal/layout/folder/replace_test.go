@@ -1,61 +1,39 @@
-package layout
+package folder
 
 import (
 	"crypto/tls"
 	"crypto/x509"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The folder is a fixture of the first release that can recover.
-func TestTheStepsOfARecovery(t *testing.T) {
-	dir := t.TempDir()
-	require.NoError(t, os.CopyFS(filepath.Join(dir, private), os.DirFS("testdata/recovering")))
-	c, err := Read(dir)
-	require.NoError(t, err)
-	datadriven.RunTest(t, "testdata/recovery", func(_ *testing.T, d *datadriven.TestData) string {
-		if d.Cmd == "forecast" {
-			return describe(c.ForecastPlan("cluster"))
-		}
-		p := &Plan{}
-		c.recoverFirst(p, "cluster")
-		c.concludeRecovery(p)
-		assert.Subset(t, c.ChangePlan("cluster").Steps, p.Steps)
-		return describe(p)
-	})
-	assert.NotContains(t, c.ChangePlan("cluster").Script(), "nodes retire", "the recovery has taken the lost nodes out")
-	c.Change.Leaving = append(c.Change.Leaving, Leaving{Name: "n4", Address: "e"})
-	assert.Contains(t, c.ChangePlan("cluster").Script(), "nodes retire n2 n4", "a node that is retired later is still a member")
-}
-
 func TestARecoveryReplacesThePasswordAndTheCAOfEtcdOnce(t *testing.T) {
 	long.Only(t)
-	successor := Host{Name: "n3", Address: "10.0.0.4"}
+	successor := layout.Host{Name: "n3", Address: "10.0.0.4"}
 	for name, before := range map[string]func(dir string){
 		"at rest":                     func(string) {},
 		"after a replacement stopped": func(dir string) { require.NoError(t, replace(t, dir, "n1", successor)) },
 		"while the CAs are being replaced": func(dir string) {
-			c, err := Read(dir)
+			c, err := layout.Read(dir)
 			require.NoError(t, err)
-			require.NoError(t, c.Trust(dir))
+			require.NoError(t, Trust(c, dir))
 		},
 	} {
 		dir, read := threeHosts(t)
 		before(dir)
 		declare := func(lost string) (bool, error) {
-			c, err := Read(dir)
+			c, err := layout.Read(dir)
 			require.NoError(t, err)
-			begins, err := c.DeclareLost(dir, strings.Fields(lost), []Host{successor}, "")
+			begins, err := c.DeclareLost(dir, strings.Fields(lost), []layout.Host{successor}, "")
 			if err == nil {
-				err = c.Write(dir, false)
+				err = Write(c, dir, false)
 			}
 			return begins, err
 		}
@@ -84,16 +62,16 @@ func TestARecoveryReplacesThePasswordAndTheCAOfEtcdOnce(t *testing.T) {
 			assert.Equal(t, trusted, err == nil, "%s: %v: %v", name, certificate.Subject, err)
 		}
 
-		secrets := read("n2/password") + read("n2/etcd-ca.pem") + read("n2/etcd.key")
+		first := read("n2/password") + read("n2/etcd-ca.pem") + read("n2/etcd.key")
 		begins, err = declare("n0 n1")
 		require.NoError(t, err, name)
 		assert.False(t, begins, name)
-		assert.Equal(t, secrets, read("n2/password")+read("n2/etcd-ca.pem")+read("n2/etcd.key"), name)
+		assert.Equal(t, first, read("n2/password")+read("n2/etcd-ca.pem")+read("n2/etcd.key"), name)
 
-		require.NoError(t, write(filepath.Join(dir, private, soleMember, finished), nil, shared))
-		c, err := Read(dir)
+		require.NoError(t, layout.WriteFile(filepath.Join(dir, layout.Private, layout.SoleMember, layout.Finished), nil, layout.SharedMode))
+		c, err := layout.Read(dir)
 		require.NoError(t, err)
-		assert.True(t, c.Change.allLost(), name)
+		assert.True(t, c.Change.AllLost(), name)
 		begins, err = c.DeclareLost(dir, []string{"n3"}, nil, "")
 		require.NoError(t, err, name)
 		assert.True(t, begins, "%s: the new machine is lost while it joins", name)

@@ -1,4 +1,4 @@
-package layout
+package deploy
 
 import (
 	"fmt"
@@ -11,6 +11,8 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
 // describe returns each step's name with its shell, and the notes.
@@ -27,9 +29,9 @@ func describe(p *Plan) string {
 }
 
 // fourHosts has managers on the first three.
-func fourHosts() *Cluster {
-	c := New(3, "embedded", "orders")
-	c.Hosts = []Host{{"n0", "a", ""}, {"n1", "b", ""}, {"n2", "c", ""}, {"n3", "d", ""}}
+func fourHosts() *layout.Cluster {
+	c := layout.New(3, "embedded", "orders")
+	c.Hosts = []layout.Host{{Name: "n0", Address: "a"}, {Name: "n1", Address: "b"}, {Name: "n2", Address: "c"}, {Name: "n3", Address: "d"}}
 	return c
 }
 
@@ -42,17 +44,17 @@ func TestPlans(t *testing.T) {
 		rolling := func(work Rolling) *Plan {
 			work.Program, work.Timeout, work.AddBackTimeout, work.Leader = "shearpin", time.Minute, time.Minute, "n0"
 			d.MaybeScanArgs(t, "marks", &work.Marks)
-			return c.RollingPlan("cluster", work)
+			return For(c, "cluster").RollingPlan(work)
 		}
 		return describe(map[string]*Plan{
-			"check":   c.CheckPlan("cluster"),
-			"start":   c.StartPlan("cluster", c.Hosts, nil),
-			"add":     c.StartPlan("cluster", named, nil),
-			"renew":   c.StartPlan("cluster", nil, c.Hosts),
-			"trust":   c.TrustPlan("cluster", named, rest, d.HasArg("expired")),
-			"switch":  c.SwitchPlan("cluster", named, rest, Names(named)),
-			"drop":    c.DropPlan("cluster"),
-			"secrets": c.SecretsPlan("cluster"),
+			"check":   For(c, "cluster").CheckPlan(),
+			"start":   For(c, "cluster").StartPlan(c.Hosts, nil),
+			"add":     For(c, "cluster").StartPlan(named, nil),
+			"renew":   For(c, "cluster").StartPlan(nil, c.Hosts),
+			"trust":   For(c, "cluster").TrustPlan(named, rest, d.HasArg("expired")),
+			"switch":  For(c, "cluster").SwitchPlan(named, rest, layout.Names(named)),
+			"drop":    For(c, "cluster").DropPlan(),
+			"secrets": For(c, "cluster").SecretsPlan(),
 			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1"}),
 			"restart": rolling(Rolling{}),
 			"reboot":  rolling(Rolling{Command: "apt-get upgrade", Reboot: true, InPlace: true}),
@@ -89,7 +91,7 @@ func runPlan(t *testing.T, p *Plan) (string, error) {
 
 func TestAMachineThatIsDownIsSkipped(t *testing.T) {
 	fakeMachines(t, "db1")
-	down, up, p := Host{Address: "db1"}, Host{Address: "db10"}, &Plan{}
+	down, up, p := layout.Host{Address: "db1"}, layout.Host{Address: "db10"}, &Plan{}
 	p.add("First", on(down, "one"), isUp(down))
 	p.add("It's $second", on(up, `two '$x'`), isUp(up))
 	p.add("Third", on(down, "three"), isUp(down))
@@ -111,7 +113,7 @@ Done, except on the machines that are down: db1. Run this again when they are ba
 func TestARetiredMachineIsNotExpectedBack(t *testing.T) {
 	fakeMachines(t, "a")
 	p := &Plan{}
-	p.clearMachine(Leaving{Name: "n0", Address: "a"})
+	p.clearMachine(layout.Leaving{Name: "n0", Address: "a"})
 	said, err := runPlan(t, p)
 	require.NoError(t, err)
 	assert.Contains(t, said, "never start again")
@@ -121,9 +123,9 @@ func TestARetiredMachineIsNotExpectedBack(t *testing.T) {
 func TestAPlanStopsAtTheFirstFailure(t *testing.T) {
 	fakeMachines(t, "a")
 	for _, step := range []Step{
-		{Name: "A command fails", Command: locally("false; true"), If: []Condition{isUp(Host{Address: "b"})}},
-		{Name: "A machine is down", Command: on(Host{Address: "a"}, "true").reading(locally("true"))},
-		{Name: "A condition gets no answer", Command: locally("true"), If: []Condition{{Command: on(Host{Address: "a"}, "true")}}},
+		{Name: "A command fails", Command: locally("false; true"), If: []Condition{isUp(layout.Host{Address: "b"})}},
+		{Name: "A machine is down", Command: on(layout.Host{Address: "a"}, "true").reading(locally("true"))},
+		{Name: "A condition gets no answer", Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, "true")}}},
 	} {
 		said, err := runPlan(t, &Plan{Steps: []Step{step, {Command: locally("true")}}})
 		require.Error(t, err, step.Name)
@@ -133,12 +135,12 @@ func TestAPlanStopsAtTheFirstFailure(t *testing.T) {
 
 func TestCAsAndSecretsAreNotReplacedWithoutAMachine(t *testing.T) {
 	c, dir := fourHosts(), t.TempDir()
-	for _, folder := range []string{replacement, nextSecrets} {
-		require.NoError(t, os.MkdirAll(filepath.Join(dir, private, folder), 0o700))
+	for _, folder := range []string{layout.Replacement, layout.NextSecrets} {
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, layout.Private, folder), 0o700))
 	}
 	for down, plans := range map[string][]*Plan{
-		"c": {c.TrustPlan(dir, nil, c.Hosts, false)},
-		"d": {c.SwitchPlan(dir, nil, c.Hosts, nil), c.DropPlan(dir), c.SecretsPlan(dir)},
+		"c": {For(c, dir).TrustPlan(nil, c.Hosts, false)},
+		"d": {For(c, dir).SwitchPlan(nil, c.Hosts, nil), For(c, dir).DropPlan(), For(c, dir).SecretsPlan()},
 	} {
 		fakeMachines(t, down)
 		for _, p := range plans {

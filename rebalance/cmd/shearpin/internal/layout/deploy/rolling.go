@@ -1,12 +1,12 @@
-package layout
+package deploy
 
 import (
 	"crypto/sha256"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
@@ -25,20 +25,14 @@ type Rolling struct {
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Marks are the names of the files in the [Progress] folder.
+	// Marks are the names of the files in the [layout.Progress] folder.
 	Marks []string
 }
 
-// progress is the folder, inside the private one, in which unfinished rolling work leaves files as marks.
-const progress = "rolling"
-
-// Progress returns the folder with the marks of unfinished rolling work.
-func Progress(dir string) string { return filepath.Join(dir, private, progress) }
-
-// commandLine returns the command that repeats the work.
-func (r *Rolling) commandLine() string {
+// repeatCommand returns the command that repeats the work.
+func (r *Rolling) repeatCommand() string {
 	if r.Package != "" {
-		return commandLine("upgrade", shellPath(r.Package))
+		return layout.CommandLine("upgrade", shellPath(r.Package))
 	}
 	var flags []string
 	if r.Command != "" {
@@ -50,7 +44,7 @@ func (r *Rolling) commandLine() string {
 	if r.InPlace {
 		flags = append(flags, "--in-place")
 	}
-	return commandLine("restart", flags...)
+	return layout.CommandLine("restart", flags...)
 }
 
 // mark returns the file name of a mark. It includes a hash of the work, so that a different package or command starts over with all machines.
@@ -59,11 +53,11 @@ func (r *Rolling) mark(what string) string {
 }
 
 // begun returns the file name that marks a host as possibly out of the map. It is the same for any work, so that a mistyped command can be corrected.
-func begun(h Host) string { return h.Name + ".begun" }
+func begun(h layout.Host) string { return h.Name + ".begun" }
 
 // remaining puts the host that was interrupted first, and the leader last, so that the leader changes only once.
-func (r *Rolling) remaining(hosts []Host) (todo, done []Host) {
-	var first, last []Host
+func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
+	var first, last []layout.Host
 	for _, h := range hosts {
 		switch {
 		case slices.Contains(r.Marks, r.mark(h.Name+".done")):
@@ -88,13 +82,13 @@ type roller struct {
 }
 
 // RollingPlan does the work on each machine that still needs it. The work on a machine only begins when the cluster has settled.
-func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
-	r := &roller{Rolling: work, dir: dir}
-	c.claim(&r.Plan, dir, nil, nil)
-	r.Steps[0].Run = "repeat=" + advice.Word(r.commandLine()) + "; " + r.Steps[0].Run // for mark in run.sh
+func (c Planner) RollingPlan(work Rolling) *Plan {
+	r := &roller{Rolling: work, dir: c.dir}
+	c.claim(&r.Plan, nil, nil)
+	r.Steps[0].Run = "repeat=" + advice.Word(r.repeatCommand()) + "; " + r.Steps[0].Run // for mark in run.sh
 	todo, done := r.remaining(c.Hosts)
 	if len(done) > 0 {
-		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(Names(done)), Progress(dir)))
+		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(layout.Names(done)), layout.Progress(c.dir)))
 	}
 	for _, h := range todo {
 		if !slices.Contains(r.Marks, begun(h)) { // a host that was interrupted may still be rebooting
@@ -103,7 +97,7 @@ func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
 	}
 	if r.Package != "" {
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
-		backup := r.shearpin("store backup " + privatePath(dir, "store.$(date +%Y%m%d-%H%M%S).backup"))
+		backup := r.shearpin("store backup " + privatePath(c.dir, "store.$(date +%Y%m%d-%H%M%S).backup"))
 		r.add("Back up the store", locally(r.wait("--idle")+";", backup+";", r.set(mark)), r.lacks(mark))
 	}
 	for _, h := range todo {
@@ -114,18 +108,18 @@ func (c *Cluster) RollingPlan(dir string, work Rolling) *Plan {
 		}
 	}
 	r.settle()
-	r.add("Record that all machines are done", locally("rm -rf", privatePath(dir, progress)+"; echo All machines are done."))
+	r.add("Record that all machines are done", locally("rm -rf", privatePath(c.dir, layout.ProgressFolder)+"; echo All machines are done."))
 	return &r.Plan
 }
 
-func (r *roller) upgrade(h Host) {
+func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
 	r.settle(r.lacks(done))
 	install := on(h, "upgrade").reading(locally("cat", shellPath(r.Package)))
 	r.add(h.Name+": install the package, and restart Shearpin", locally(r.forget(h)+";", install.shell()+";", r.set(done)), r.lacks(done))
 }
 
-func (r *roller) restart(h Host) {
+func (r *roller) restart(h layout.Host) {
 	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
 	before, after := r.lacks(restarted), r.lacks(done)
 	begin := r.forget(h) + "; " + r.set(begun(h))
@@ -165,12 +159,12 @@ func (r *roller) wait(flags string) string {
 	return r.shearpin("wait "+flags+" --timeout "+r.Timeout.String()) + " > /dev/null"
 }
 
-func (r *roller) path(mark string) string { return privatePath(r.dir, progress+"/"+mark) }
+func (r *roller) path(mark string) string { return privatePath(r.dir, layout.ProgressFolder+"/"+mark) }
 
 func (r *roller) set(mark string) string { return "mark " + r.path(mark) }
 
 // forget removes the marks that other work has left for a host, because this work may undo it, as a rollback does.
-func (r *roller) forget(h Host) string {
+func (r *roller) forget(h layout.Host) string {
 	return "rm -f " + r.path(h.Name+".done.*") + " " + r.path(h.Name+".restarted.*")
 }
 

@@ -1,4 +1,4 @@
-package layout
+package deploy
 
 import (
 	"fmt"
@@ -6,22 +6,23 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
 )
 
-// The commands and steps that several plans share. The words of a command are not quoted: [ParseHost] only admits harmless names and addresses.
+// The commands and steps that several plans share. The words of a command are not quoted: [layout.ParseHost] only admits harmless names and addresses.
 
-func locally(words ...string) Command { return on(Host{}, words...) }
+func locally(words ...string) Command { return on(layout.Host{}, words...) }
 
-func onManager(words ...string) Command { return on(Host{Address: anyManager}, words...) }
+func onManager(words ...string) Command { return on(layout.Host{Address: anyManager}, words...) }
 
-func on(h Host, words ...string) Command {
+func on(h layout.Host, words ...string) Command {
 	return Command{On: h.Address, Run: strings.TrimSpace(strings.Join(words, " "))}
 }
 
 // withFiles is like [on], with a copy of the host's folder.
-func withFiles(dir string, h Host, words ...string) Command {
-	return on(h, words...).with(h.folder(dir))
+func withFiles(dir string, h layout.Host, words ...string) Command {
+	return on(h, words...).with(hostFolder(h, dir))
 }
 
 func (c Command) with(files string) Command {
@@ -42,13 +43,13 @@ func shellPath(path string) string {
 	return advice.Word(path)
 }
 
-func (h Host) folder(dir string) string { return shellPath(dir) + "/" + h.Name }
+func hostFolder(h layout.Host, dir string) string { return shellPath(dir) + "/" + h.Name }
 
 // privatePath returns a path in the private folder, quoted for the shell.
-func privatePath(dir, name string) string { return shellPath(dir) + "/" + private + "/" + name }
+func privatePath(dir, name string) string { return shellPath(dir) + "/" + layout.Private + "/" + name }
 
 // isUp skips a machine that is down. The plan then ends by asking the operator to repeat it.
-func isUp(h Host) Condition { return Condition{locally("up_or_skipped", h.Address), "it is up"} }
+func isUp(h layout.Host) Condition { return Condition{locally("up_or_skipped", h.Address), "it is up"} }
 
 func (p *Plan) add(name string, command Command, conditions ...Condition) {
 	p.Steps = append(p.Steps, Step{Name: name, Command: command, If: conditions})
@@ -65,28 +66,28 @@ func (p *Plan) check(name string, command Command, conditions ...Condition) {
 }
 
 // requireUp stops the plan if one of the hosts is down. The reason says why skipping it would be unsafe.
-func (p *Plan) requireUp(reason string, hosts ...Host) {
+func (p *Plan) requireUp(reason string, hosts ...layout.Host) {
 	for _, h := range hosts {
 		p.require("Check that "+h.Name+" is up", locally("is_up", h.Address), fmt.Sprintf("%s is down, and can't be skipped: %s. Start it, or retire it.", h.Address, reason))
 	}
 }
 
 // chooseManager picks the machine for [onManager]: the first on which the command test succeeds.
-func (p *Plan) chooseManager(test string, managers []Host) {
-	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(addressesOf(managers), " ")))
+func (p *Plan) chooseManager(test string, managers []layout.Host) {
+	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
 
-func (c *Cluster) checkPackages(p *Plan, h Host) {
+func (c Planner) checkPackages(p *Plan, h layout.Host) {
 	command := "require_package"
-	if c.hasEtcd(h) {
+	if c.HasEtcd(h) {
 		command += "; require_etcd 3.6.5"
 	}
 	p.check(fmt.Sprintf("Check the packages on %s (%s)", h.Name, h.Address), on(h, command))
 }
 
-func (c *Cluster) join(p *Plan, hosts []Host) {
+func (c Planner) join(p *Plan, hosts []layout.Host) {
 	for _, h := range hosts {
-		add := advice.NotMember(h.Name, h.at(enginePort), h.Group, h.at(agentPort), "", c.SystemPort)
+		add := advice.NotMember(h.Name, h.At(layout.EnginePort), h.Group, h.At(layout.AgentPort), "", c.SystemPort)
 		p.add("Add the node "+h.Name, onManager("shearpin wait --idle > /dev/null;", add.Command))
 	}
 }
@@ -97,65 +98,65 @@ const awaitAgents = "shearpin wait --idle --up > /dev/null"
 func (p *Plan) rebalance() { p.add("Rebalance", onManager(awaitAgents+"; shearpin rebalance")) }
 
 // listNodes updates the entries of some nodes in the managers' configurations.
-func (c *Cluster) listNodes(p *Plan, dir string, nodes []string) {
-	for _, h := range c.managers() {
-		p.add("Update the list of nodes on "+h.Name, withFiles(dir, h, "list_nodes", strings.Join(nodes, " ")), isUp(h))
+func (c Planner) listNodes(p *Plan, nodes []string) {
+	for _, h := range c.ManagerHosts() {
+		p.add("Update the list of nodes on "+h.Name, withFiles(c.dir, h, "list_nodes", strings.Join(nodes, " ")), isUp(h))
 	}
 }
 
 // StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces the certificates of the renewed ones.
-func (c *Cluster) StartPlan(dir string, added, renewed []Host) *Plan {
-	p := &Plan{command: commandLine("add", arguments(added)...)}
+func (c Planner) StartPlan(added, renewed []layout.Host) *Plan {
+	p := &Plan{command: layout.CommandLine("add", layout.Arguments(added)...)}
 	if len(added) == 0 {
-		p.command = commandLine("renew")
+		p.command = layout.CommandLine("renew")
 	}
-	c.claim(p, dir, added, nil)
+	c.claim(p, added, nil)
 	for _, h := range added {
 		c.checkPackages(p, h)
 		command := "check_files; check_manager $files"
-		if c.hasEtcd(h) {
+		if c.HasEtcd(h) {
 			command += "; check_member"
 		}
-		p.check("Check the configuration of "+h.Name, withFiles(dir, h, command))
+		p.check("Check the configuration of "+h.Name, withFiles(c.dir, h, command))
 	}
 	if len(renewed) > 0 {
 		p.Notes = append(p.Notes, "The services load their new certificates without a restart.")
-		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(dir, replacement)),
+		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(c.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
 	if len(added) > 0 && !slices.Contains(added, c.Hosts[0]) { // an unused machine answers too, but can't show that the folder is up to date
-		p.chooseManager("true", c.managers())
+		p.chooseManager("true", c.ManagerHosts())
 	}
 	c.begin(p)
 	for _, h := range renewed {
-		p.add("Replace the certificates of "+h.Name, withFiles(dir, h,
+		p.add("Replace the certificates of "+h.Name, withFiles(c.dir, h,
 			`same agent.key || fail "it has other keys than its folder, so the certificates would not fit"; sync $files/*.pem; mv $files/*.pem .`), isUp(h))
 	}
 	if len(added) > 0 {
-		c.start(p, dir, added)
+		c.start(p, added)
 	}
 	c.conclude(p)
 	return p
 }
 
-func (c *Cluster) start(p *Plan, dir string, added []Host) {
+func (c Planner) start(p *Plan, added []layout.Host) {
 	for _, h := range added {
 		units := "shearpin-engine shearpin-agent"
-		if c.hasEtcd(h) {
+		if c.HasEtcd(h) {
 			units += " shearpin-etcd"
 		}
-		if c.manages(h) {
+		if c.HasManager(h) {
 			units += " shearpin"
 		}
-		p.add("Start "+h.Name, withFiles(dir, h, "install_files; start", units))
+		p.add("Start "+h.Name, withFiles(c.dir, h, "install_files; start", units))
 	}
 	if slices.Contains(added, c.Hosts[0]) {
-		p.chooseManager("true", c.managers())
+		p.chooseManager("true", c.ManagerHosts())
 		p.add("Wait until the cluster works", onManager(advice.Started().Command))
-		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", c.Hosts[0].at(controlPort), Access(dir, "admin.token")))
+		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", c.Hosts[0].At(layout.ControlPort), layout.Access(c.dir, "admin.token")))
 		return
 	}
 	c.join(p, added)
 	p.rebalance()
-	c.listNodes(p, dir, Names(added))
+	c.listNodes(p, layout.Names(added))
 }

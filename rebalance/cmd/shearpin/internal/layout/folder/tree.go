@@ -1,4 +1,4 @@
-package layout
+package folder
 
 import (
 	"archive/tar"
@@ -15,6 +15,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
@@ -38,7 +39,7 @@ func readTree(dir string) (tree, error) {
 	for i, top := range tops {
 		tops[i] = path.Dir(top)
 	}
-	for _, top := range append(tops, private, accessFolder, prometheusFolder) {
+	for _, top := range append(tops, layout.Private, layout.AccessFolder, layout.PrometheusFolder) {
 		err := fs.WalkDir(files, top, func(name string, found fs.DirEntry, err error) error {
 			var info fs.FileInfo
 			if err == nil {
@@ -49,7 +50,7 @@ func readTree(dir string) (tree, error) {
 				return nil
 			case err != nil:
 				return err
-			case found.IsDir() && (isScratch(name) || path.Dir(name) == prometheusFolder): // Prometheus may keep its data there
+			case found.IsDir() && (isScratch(name) || path.Dir(name) == layout.PrometheusFolder): // Prometheus may keep its data there
 				return fs.SkipDir
 			case found.IsDir():
 				t[name] = entry{mode: info.Mode()}
@@ -69,9 +70,9 @@ func readTree(dir string) (tree, error) {
 
 // isScratch reports whether a path belongs to one operator's commands, rather than to the cluster.
 func isScratch(name string) bool {
-	name, inside := strings.CutPrefix(name, private+"/")
+	name, inside := strings.CutPrefix(name, layout.Private+"/")
 	first, _, _ := strings.Cut(name, ".")
-	return inside && slices.Contains([]string{undo, progress, outdated, outgoing, "store"}, first)
+	return inside && slices.Contains([]string{undo, layout.ProgressFolder, outdated, layout.Outgoing, "store"}, first)
 }
 
 func (t tree) pack() ([]byte, error) {
@@ -118,7 +119,7 @@ func unpack(packed []byte) (tree, error) {
 // that still counts as outdated.
 func (t tree) replace(dir string, old tree) error {
 	at := func(name string) string { return filepath.Join(dir, filepath.FromSlash(name)) }
-	const last = private + "/" + history
+	const last = layout.Private + "/" + layout.History
 	for _, name := range slices.Backward(slices.Sorted(maps.Keys(old))) {
 		if _, stays := t[name]; !stays {
 			if err := os.Remove(at(name)); err != nil && !old[name].mode.IsDir() { // a directory stays if it has files that no tree has
@@ -133,7 +134,7 @@ func (t tree) replace(dir string, old tree) error {
 		case e.mode.IsDir():
 			err = atomicfile.MkdirAll(at(name), e.mode.Perm())
 		case has && (!had || !bytes.Equal(was.content, e.content)):
-			err = errors.Join(write(at(name), e.content, e.mode.Perm()), os.Chtimes(at(name), time.Time{}, e.modified))
+			err = errors.Join(layout.WriteFile(at(name), e.content, e.mode.Perm()), os.Chtimes(at(name), time.Time{}, e.modified))
 		}
 		if err != nil {
 			return err

@@ -1,4 +1,4 @@
-package layout
+package folder
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
 )
@@ -28,14 +29,14 @@ const outdated = "outdated"
 const sealFormat = "Shearpin folder 1\n"
 
 func (t tree) cipher() (cipher.AEAD, error) {
-	var secrets [][]byte
-	for _, name := range []string{"ca.key", nextCAs + "/ca.key", "password", nextSecrets + "/password"} {
-		secrets = append(secrets, bytes.TrimSpace(t[private+"/"+name].content))
+	var parts [][]byte
+	for _, name := range []string{"ca.key", layout.NextCAs + "/ca.key", "password", layout.NextSecrets + "/password"} {
+		parts = append(parts, bytes.TrimSpace(t[layout.Private+"/"+name].content))
 	}
-	if len(secrets[0])+len(secrets[1]) == 0 {
+	if len(parts[0])+len(parts[1]) == 0 {
 		return nil, errors.New("the folder lacks the key of its CA")
 	}
-	key, err := hkdf.Key(sha256.New, bytes.Join(secrets, []byte{0}), nil, sealFormat, 32)
+	key, err := hkdf.Key(sha256.New, bytes.Join(parts, []byte{0}), nil, sealFormat, 32)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +53,7 @@ func Seal(dir string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	delete(t, private+"/"+sshUser)
+	delete(t, layout.Private+"/"+sshUser)
 	packed, packErr := t.pack()
 	aead, err := t.cipher()
 	if err = errors.Join(packErr, err); err != nil {
@@ -61,29 +62,19 @@ func Seal(dir string) ([]byte, error) {
 	return aead.Seal([]byte(sealFormat), nil, packed, nil), nil
 }
 
-// FetchPlan copies the history and the encrypted folder of each machine that is up into the directory to, for [Cluster.Update].
-func (c *Cluster) FetchPlan(to string) *Plan {
-	p := &Plan{}
-	for _, h := range c.Hosts {
-		fetch := locally("remote", h.Address, `"$(machine_functions); pack_record" >`, h.folder(to))
-		p.add("Ask "+h.Name+" for the last change", fetch, Condition{Command: locally("is_up", h.Address)})
-	}
-	return p
-}
-
 // record is what a machine knows.
 type record struct {
-	host    string
-	history changes
-	sealed  []byte
+	host   string
+	lines  layout.Changes
+	sealed []byte
 }
 
 func (r record) String() string {
-	_, change, _ := strings.Cut(r.history.last(), " ")
+	_, change, _ := strings.Cut(r.lines.Last(), " ")
 	return r.host + ": " + printable.Line(change)
 }
 
-func (c *Cluster) readRecords(fetched string) (records []record, err error) {
+func readRecords(c *layout.Cluster, fetched string) (records []record, err error) {
 	for _, h := range c.Hosts {
 		packed, err := os.ReadFile(filepath.Join(fetched, h.Name))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -93,7 +84,7 @@ func (c *Cluster) readRecords(fetched string) (records []record, err error) {
 		if err = errors.Join(err, unpackErr); err != nil {
 			return nil, fmt.Errorf("the record of %s: %w", h.Name, err)
 		}
-		if lines := parseHistory(t[history].content); len(lines) > 0 {
+		if lines := layout.ParseHistory(t[layout.History].content); len(lines) > 0 {
 			records = append(records, record{h.Name, lines, t["folder"].content})
 		}
 	}
@@ -103,10 +94,10 @@ func (c *Cluster) readRecords(fetched string) (records []record, err error) {
 	return records, nil
 }
 
-// Update brings a folder up to the newest record that [Cluster.FetchPlan] has fetched. It returns that change, or "" if the folder has all changes. If the
+// Update brings a folder up to the newest record that has been fetched from the machines. It returns that change, or "" if the folder has all changes. If the
 // machines' histories have diverged, from must name the machine to follow.
-func (c *Cluster) Update(dir, fetched, from string) (change string, err error) {
-	records, err := c.readRecords(fetched)
+func Update(c *layout.Cluster, dir, fetched, from string) (change string, err error) {
+	records, err := readRecords(c, fetched)
 	if err != nil {
 		return "", err
 	}
@@ -114,31 +105,31 @@ func (c *Cluster) Update(dir, fetched, from string) (change string, err error) {
 	if err != nil {
 		return "", err
 	}
-	own := parseHistory(old[private+"/"+history].content)
-	hasAll := func(h changes) bool {
-		return !slices.ContainsFunc(records, func(r record) bool { return !h.descendsFrom(r.history) })
+	own := layout.ParseHistory(old[layout.Private+"/"+layout.History].content)
+	hasAll := func(h layout.Changes) bool {
+		return !slices.ContainsFunc(records, func(r record) bool { return !h.DescendsFrom(r.lines) })
 	}
-	newest := slices.IndexFunc(records, func(r record) bool { return r.host == from || from == "" && hasAll(r.history) })
+	newest := slices.IndexFunc(records, func(r record) bool { return r.host == from || from == "" && hasAll(r.lines) })
 	switch {
 	case hasAll(own):
 		return "", nil
 	case newest < 0 && from != "":
 		return "", fmt.Errorf("%q is not a machine that answers and has recorded a change", from)
 	case newest < 0:
-		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s", strings.Join(texts(records, record.String), "\n  "))
+		return "", fmt.Errorf("the machines disagree about the last change; choose one with --from NAME:\n  %s", strings.Join(layout.Texts(records, record.String), "\n  "))
 	}
 	fresh, err := records[newest].open(old)
 	if err != nil {
 		return "", err
 	}
 	// The other machines' changes are overruled. They come first, because the last line says whether a change is unfinished.
-	lines := parseHistory(fresh[private+"/"+history].content)
+	lines := layout.ParseHistory(fresh[layout.Private+"/"+layout.History].content)
 	for _, r := range records {
-		lines = append(slices.DeleteFunc(slices.Clone(r.history), func(line string) bool { return slices.Contains(lines, line) }), lines...)
+		lines = append(slices.DeleteFunc(slices.Clone(r.lines), func(line string) bool { return slices.Contains(lines, line) }), lines...)
 	}
-	fresh[private+"/"+history] = entry{mode: 0o600, content: []byte(strings.Join(lines, "\n") + "\n")}
-	delete(old, private+"/"+sshUser)
-	if err := errors.Join(keepEdits(dir, old, fresh), os.RemoveAll(filepath.Join(dir, private, undo))); err != nil {
+	fresh[layout.Private+"/"+layout.History] = entry{mode: 0o600, content: []byte(strings.Join(lines, "\n") + "\n")}
+	delete(old, layout.Private+"/"+sshUser)
+	if err := errors.Join(keepEdits(dir, old, fresh), os.RemoveAll(filepath.Join(dir, layout.Private, undo))); err != nil {
 		return "", err
 	}
 	return records[newest].String(), fresh.replace(dir, old)
@@ -162,7 +153,7 @@ func (r record) open(with tree) (tree, error) {
 }
 
 // Outdated returns the directory with the files that updates have replaced.
-func Outdated(dir string) string { return filepath.Join(dir, private, outdated) }
+func Outdated(dir string) string { return filepath.Join(dir, layout.Private, outdated) }
 
 // keepEdits saves the files that an update replaces.
 func keepEdits(dir string, old, fresh tree) error {
@@ -171,7 +162,7 @@ func keepEdits(dir string, old, fresh tree) error {
 			continue
 		}
 		to := filepath.Join(Outdated(dir), filepath.FromSlash(name))
-		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(to), 0o700), write(to, e.content, 0o600)); err != nil {
+		if err := errors.Join(atomicfile.MkdirAll(filepath.Dir(to), 0o700), layout.WriteFile(to, e.content, 0o600)); err != nil {
 			return err
 		}
 	}

@@ -1,4 +1,4 @@
-package layout
+package folder
 
 import (
 	"errors"
@@ -6,17 +6,20 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-// sshUser, in the private folder, has the name of [Operator.User]. It is not part of cluster.json, because each operator may have a login of their own.
+// sshUser, in the private folder, has the name of the user who logs in on the machines. It is not part of cluster.json, because each operator may have a login of their own.
 const sshUser = "ssh-user"
 
-var userName = lazily(`^[A-Za-z0-9_][A-Za-z0-9._@-]*$`)
+var userName = regexp.MustCompile(`^[A-Za-z0-9_][A-Za-z0-9._@-]*$`)
 
 // CheckUser refuses a name that ssh could misread.
 func CheckUser(name string) error {
-	if !userName().MatchString(name) {
+	if !userName.MatchString(name) {
 		return errors.New("must be the name of a user on the machines")
 	}
 	return nil
@@ -24,7 +27,7 @@ func CheckUser(name string) error {
 
 // ReadUser returns the user that a folder remembers, or "".
 func ReadUser(dir string) (string, error) {
-	path := filepath.Join(dir, private, sshUser)
+	path := filepath.Join(dir, layout.Private, sshUser)
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
@@ -43,5 +46,5 @@ func RememberUser(dir, name string) error {
 	if name == "" {
 		return nil
 	}
-	return write(filepath.Join(dir, private, sshUser), []byte(name+"\n"), 0o600)
+	return layout.WriteFile(filepath.Join(dir, layout.Private, sshUser), []byte(name+"\n"), 0o600)
 }

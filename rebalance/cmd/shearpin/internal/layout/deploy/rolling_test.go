@@ -1,4 +1,4 @@
-package layout
+package deploy
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/test/long"
 )
 
@@ -21,15 +22,15 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 	const call = `echo >> calls; [ $(wc -l < calls) -ne $FAIL_AT ] || exit 1; `
 	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": echoingSSH(call)})
 	deeds := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
-	turn := func(h Host) []string {
+	turn := func(h layout.Host) []string {
 		return []string{"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --"}
 	}
 	c := fourHosts()
 	c.Hosts = c.Hosts[:2]
 	roll := func(leader string) (string, error) {
-		marks, err := fs.Glob(os.DirFS(Progress("my cluster")), "*")
+		marks, err := fs.Glob(os.DirFS(layout.Progress("my cluster")), "*")
 		require.NoError(t, err)
-		return runPlan(t, c.RollingPlan("my cluster", Rolling{Program: "shearpin", Leader: leader, Marks: marks}))
+		return runPlan(t, For(c, "my cluster").RollingPlan(Rolling{Program: "shearpin", Leader: leader, Marks: marks}))
 	}
 	for at := 1; ; at++ {
 		t.Chdir(t.TempDir())
@@ -46,7 +47,7 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 			first, second = second, first
 		}
 		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}), slices.Compact(deeds.FindAllString(before+after, -1)), before+after)
-		assert.NoDirExists(t, Progress("my cluster"))
+		assert.NoDirExists(t, layout.Progress("my cluster"))
 	}
 }
 
@@ -58,7 +59,7 @@ func TestARollingRestartStopsWhenItHasLostItsLock(t *testing.T) {
 			fakePrograms(t, map[string]string{"shearpin": `echo "$*" >&2; case $* in '` + during + `'*) echo other run > a/run/shearpin-machines.lock; esac`})
 			c := fourHosts()
 			c.Hosts = c.Hosts[:1]
-			said, err := runPlan(t, c.RollingPlan("cluster", Rolling{Program: "shearpin"}))
+			said, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin"}))
 			require.Error(t, err, said)
 			assert.Contains(t, said, "this run has lost its lock")
 			assert.NotContains(t, said, next)
@@ -71,9 +72,9 @@ func TestUnfinishedRollingWorkIsNamedWithItsCommand(t *testing.T) {
 	fakePrograms(t, map[string]string{"shearpin": ""})
 	c := fourHosts()
 	c.Hosts = c.Hosts[:1]
-	said, err := runPlan(t, c.RollingPlan("cluster", Rolling{Program: "shearpin", Command: "exit 1", Reboot: true}))
+	said, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin", Command: "exit 1", Reboot: true}))
 	require.Error(t, err, said)
-	p := c.StartPlan("cluster", nil, nil)
+	p := For(c, "cluster").StartPlan(nil, nil)
 	p.Remind("cluster")
 	assert.Contains(t, p.String(), "Finish it with: shearpin machines restart --run 'exit 1' --reboot\n", said)
 }

@@ -1,4 +1,4 @@
-package layout
+package folder
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
@@ -25,7 +26,7 @@ const (
 	BeforeScripts Snapshot = "scripts.tar"
 )
 
-func (s Snapshot) path(dir string) string { return filepath.Join(dir, private, undo, string(s)) }
+func (s Snapshot) path(dir string) string { return filepath.Join(dir, layout.Private, undo, string(s)) }
 
 // Exists reports whether the folder can be put back to this snapshot.
 func (s Snapshot) Exists(dir string) bool {
@@ -43,7 +44,7 @@ func TakeSnapshot(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, private, undo), 0o700), write(BeforeCommand.path(dir), packed, 0o600))
+	return errors.Join(atomicfile.MkdirAll(filepath.Join(dir, layout.Private, undo), 0o700), layout.WriteFile(BeforeCommand.path(dir), packed, 0o600))
 }
 
 // KeepForScript makes a command's changes to the folder outlast it.
@@ -52,7 +53,7 @@ func KeepForScript(dir string) error {
 	case !BeforeCommand.Exists(dir):
 		return nil
 	case BeforeScripts.Exists(dir):
-		return errors.Join(os.Remove(BeforeCommand.path(dir)), atomicfile.SyncDir(filepath.Join(dir, private, undo)))
+		return errors.Join(os.Remove(BeforeCommand.path(dir)), atomicfile.SyncDir(filepath.Join(dir, layout.Private, undo)))
 	}
 	return atomicfile.Rename(BeforeCommand.path(dir), BeforeScripts.path(dir))
 }
@@ -73,14 +74,14 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 	now, err := readTree(dir)
 	if err == nil {
 		before.keepHistory(now)
-		err = errors.Join(before.replace(dir, now), os.RemoveAll(filepath.Join(dir, private, outgoing)))
+		err = errors.Join(before.replace(dir, now), os.RemoveAll(filepath.Join(dir, layout.Private, layout.Outgoing)))
 	}
 	if err == nil {
 		err = os.Remove(s.path(dir))
 	}
-	_ = os.Remove(filepath.Join(dir, private, undo)) // unless it has the other snapshot
-	if _, had := before[private]; !had {
-		_ = os.Remove(filepath.Join(dir, private)) // it was only made for the snapshot
+	_ = os.Remove(filepath.Join(dir, layout.Private, undo)) // unless it has the other snapshot
+	if _, had := before[layout.Private]; !had {
+		_ = os.Remove(filepath.Join(dir, layout.Private)) // it was only made for the snapshot
 	}
 	return true, err
 }
@@ -88,10 +89,10 @@ func (s Snapshot) Restore(dir string) (bool, error) {
 // keepHistory is for a plan that has stopped while it recorded its beginning. Some machines may have that line, so the folder must keep it. The line before
 // it is repeated, because the last one says whether a change is unfinished.
 func (t tree) keepHistory(now tree) {
-	const name = private + "/" + history
-	if _, had := t[private]; had && len(now[name].content) > len(t[name].content) {
+	const name = layout.Private + "/" + layout.History
+	if _, had := t[layout.Private]; had && len(now[name].content) > len(t[name].content) {
 		e := now[name]
-		e.content = fmt.Appendln(slices.Clip(e.content), cmp.Or(parseHistory(t[name].content).last(), "cancelled"))
+		e.content = fmt.Appendln(slices.Clip(e.content), cmp.Or(layout.ParseHistory(t[name].content).Last(), "cancelled"))
 		t[name] = e
 	}
 }

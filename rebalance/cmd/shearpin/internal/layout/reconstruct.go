@@ -13,7 +13,6 @@ import (
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 )
 
 // Recover returns the cluster that the hosts' folders describe, for a folder whose private part is lost.
@@ -28,7 +27,7 @@ func Recover(dir string) (*Cluster, error) {
 	for _, path := range paths {
 		folder := filepath.Join(dir, filepath.Dir(path))
 		h, err := c.recoverHost(folder)
-		if err == nil && manager == nil && exists(folder, "cluster.yaml") {
+		if err == nil && manager == nil && Exists(folder, "cluster.yaml") {
 			first = h.Address
 			manager, err = config.Load(filepath.Join(folder, "cluster.yaml"))
 		}
@@ -43,7 +42,7 @@ func Recover(dir string) (*Cluster, error) {
 	if err := c.recoverManagers(manager, first); err != nil {
 		return nil, err
 	}
-	return c, c.check()
+	return c, c.Check()
 }
 
 // recoverManagers completes c.Hosts from the configuration of the manager at address, and moves the managers' hosts to the front.
@@ -78,8 +77,8 @@ func (c *Cluster) recoverManagers(file *config.Config, address string) error {
 		}
 		c.Hosts[i], c.Hosts[at] = c.Hosts[at], c.Hosts[i]
 	}
-	if len(managers) != len(c.managers()) {
-		return fmt.Errorf("%s lists %d managers, not %d", file.Path, len(managers), len(c.managers()))
+	if len(managers) != len(c.ManagerHosts()) {
+		return fmt.Errorf("%s lists %d managers, not %d", file.Path, len(managers), len(c.ManagerHosts()))
 	}
 	return nil
 }
@@ -116,22 +115,4 @@ func (c *Cluster) recoverHost(folder string) (Host, error) {
 	}
 	c.setAddresses(h.Name, slices.DeleteFunc(all, func(other string) bool { return canonical(other) == canonical(address) }))
 	return h, nil
-}
-
-// restoreSecrets copies missing secrets from the first manager's folder to the private folder. Earlier releases had no token for Prometheus.
-func (c *Cluster) restoreSecrets(dir string) error {
-	privateDir := filepath.Join(dir, private)
-	if err := atomicfile.MkdirAll(privateDir, 0o700); err != nil {
-		return err
-	}
-	for _, name := range secrets {
-		from := filepath.Join(dir, c.Hosts[0].Name, name)
-		if exists(privateDir, name) || name == readToken && !exists(from) {
-			continue
-		}
-		if err := copyFile(from, filepath.Join(privateDir, name), 0o600); err != nil {
-			return err
-		}
-	}
-	return nil
 }

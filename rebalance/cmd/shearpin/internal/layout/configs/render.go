@@ -1,0 +1,57 @@
+// Package configs writes the configurations of a cluster's machines, and edits them without losing
+// the operators' changes.
+package configs
+
+import (
+	"bytes"
+	"embed"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"text/template"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+)
+
+//go:embed *.yaml
+var templates embed.FS
+
+// everywhere returns the address for listening on all interfaces. In a cloud, the host's address may not belong to any of them.
+func everywhere(h layout.Host, port int) string {
+	if strings.Contains(h.Address, ":") {
+		return layout.Host{Address: "::"}.At(port)
+	}
+	return layout.Host{Address: "0.0.0.0"}.At(port)
+}
+
+// Render returns a host's agent.yaml, cluster.yaml or etcd.yaml with the default settings.
+func Render(c *layout.Cluster, name string, h layout.Host) ([]byte, error) {
+	form, err := template.New(name).Funcs(template.FuncMap{
+		"quote": strconv.Quote, // YAML reads Go's escapes
+		"at":    layout.Host.At, "everywhere": func(port int) string { return everywhere(h, port) },
+	}).ParseFS(templates, name)
+	if err != nil {
+		return nil, err
+	}
+	var text bytes.Buffer
+	err = form.Execute(&text, map[string]any{
+		"Cluster": c, "Host": h, "Managers": c.ManagerHosts(), "Several": c.Managers > 1,
+		"Engine": layout.EnginePort, "Agent": layout.AgentPort, "Control": layout.ControlPort, "Management": layout.ManagementPort, "Metrics": layout.MetricsPort,
+	})
+	if err == nil {
+		err = checkRendered(filepath.Join(h.Name, name), text.Bytes())
+	}
+	return text.Bytes(), err
+}
+
+// checkRendered refuses a configuration that the manager or the agent would refuse. The script checks it again on the machine, along with its files.
+func checkRendered(path string, text []byte) (err error) {
+	switch filepath.Base(path) {
+	case "agent.yaml":
+		_, err = config.ParseAgent(path, text)
+	case "cluster.yaml":
+		_, err = config.Parse(path, text)
+	}
+	return err
+}

@@ -1,0 +1,136 @@
+package deploy
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+)
+
+const compareFolder = "Check that the folder is up to date"
+
+// claim adds the step that locks the machines and checks the folder. The joining hosts may not be part of the cluster yet.
+func (c Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
+	p.require("Lock the machines, and check that the folder is up to date", c.compare("new_run;", joining, leaving), "No machine has been changed.")
+}
+
+// CheckPlan only checks that the folder is up to date.
+func (c Planner) CheckPlan() *Plan {
+	p := &Plan{}
+	p.add(compareFolder, c.compare("", nil, nil))
+	return p
+}
+
+func (c Planner) compare(first string, joining []layout.Host, leaving []layout.Leaving) Command {
+	words := []string{"use_folder", shellPath(c.dir) + ";", first}
+	claim := func(address, test string) { words = append(words, "claim", address, advice.Word(test)+";") }
+	for _, h := range c.Hosts {
+		if slices.Contains(joining, h) {
+			claim(h.Address, "test -e agent.key") // an unused machine may have the history of a cluster that has retired it
+		} else {
+			claim(h.Address, "true")
+		}
+	}
+	known := slices.Clone(c.Hosts)
+	for _, l := range leaving {
+		known = append(known, l.Host())
+		if c.Change.Recovery == nil { // the history of a lost machine that runs again is ignored
+			claim(l.Address, "test ! -e agent.key || has_key "+l.Key) // another cluster may have the address by now
+		}
+	}
+	words = append(words, "require_answer")
+	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") + c.compareUnrecorded(joining, known))
+}
+
+// compareUnrecorded is for a cluster that no command has given a history yet. It compares what the managers' machines know, and all machines' secrets.
+func (c Planner) compareUnrecorded(joining, known []layout.Host) string {
+	managers, cas := c.ManagerHosts(), "ca.pem etcd-ca.pem"
+	if c.IsUnfinished() {
+		managers = c.StayingManagers()
+	}
+	joins := func(h layout.Host) bool { return slices.Contains(joining, h) }
+	running := slices.DeleteFunc(slices.Clone(c.Hosts), joins)
+	var addresses []string
+	for _, h := range known {
+		addresses = append(addresses, c.AllAddresses(h)...)
+	}
+	if c.IsRecovering() { // it replaces the secrets, and a survivor's outdated list of nodes must not prevent it
+		cas, running, addresses = "ca.pem", nil, nil
+	}
+	managers = slices.DeleteFunc(slices.Clone(managers), joins)
+	var urls []string
+	if len(managers) > 1 {
+		urls = layout.Texts(managers, func(h layout.Host) string { return "https://" + h.At(layout.ControlPort) })
+	}
+	command := fmt.Sprintf(`check_unrecorded "%s" "%s" "%s" %s`, cas, strings.Join(urls, " "), strings.Join(addresses, " "), strings.Join(layout.Names(known), " "))
+	var text strings.Builder
+	for _, h := range managers { // a rebuilt folder has no files of machines that were down
+		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then %s; fi`, hostFolder(h, c.dir), h.Address, withFiles(c.dir, h, command).shell())
+	}
+	for _, h := range running {
+		fmt.Fprintf(&text, "; compare_secrets %s %s", h.Name, h.Address)
+	}
+	return text.String()
+}
+
+// begin adds the step that separates a plan's checks from its changes. Machines that leave get the history too, because an outdated folder may know no others.
+func (c Planner) begin(p *Plan) {
+	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(c.Hosts)...)
+	if c.IsUnfinished() && !c.IsRecovering() {
+		for _, l := range c.WithoutSuccessor() {
+			words = append(words, "$(! {", allTrue(isThere(l))+"; } || echo", l.Address+")")
+		}
+	}
+	p.add("Record that the change has begun", locally(words...))
+}
+
+// conclude adds the last step. first is the shell that marks the change as finished in the folder.
+func (c Planner) conclude(p *Plan, first ...string) {
+	p.add("Record that the change is finished", locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(c.Hosts))...))
+}
+
+// Remind adds notes for earlier work that is unfinished, and that the plan won't finish.
+func (p *Plan) Remind(dir string) {
+	text, _ := os.ReadFile(filepath.Join(dir, layout.Private, layout.History)) // the plan reports a history that it can't read
+	lines := layout.ParseHistory(text)
+	var commands []string
+	if c, _ := layout.Read(dir); c != nil { // the caller has reported a folder that can't be read
+		own := strings.Fields(p.command)
+		if hosts := slices.DeleteFunc(lines.Unadded(c.Hosts), func(host string) bool { return slices.Contains(own, host) }); len(hosts) > 0 {
+			commands = append(commands, layout.CommandLine("add", hosts...))
+		}
+	}
+	if layout.Exists(dir, layout.Private, layout.NextSecrets) {
+		commands = append(commands, layout.CommandLine("replace-secrets"))
+	}
+	if _, command, began := strings.Cut(lines.Last(), " began: "); began && !p.resumes && !strings.HasPrefix(command, layout.CommandLine("add")) {
+		commands = append(commands, command)
+	}
+	for _, command := range slices.Compact(commands) {
+		if command != p.command {
+			p.Notes = append(p.Notes, "warning: an earlier change is unfinished. Finish it with: "+command)
+		}
+	}
+	if p.command != "" && layout.Exists(layout.Progress(dir)) {
+		how := "by repeating its command."
+		if command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")); len(command) > 0 { // 6da424b9 doesn't write the file
+			how = "with: " + printable.Text(string(command))
+		}
+		p.Notes = append(p.Notes, "warning: a rolling restart or upgrade is unfinished. Finish it "+how)
+	}
+}
+
+// FetchPlan copies the history and the encrypted folder of each machine that is up into the directory to, for folder.Update.
+func (c Planner) FetchPlan(to string) *Plan {
+	p := &Plan{}
+	for _, h := range c.Hosts {
+		fetch := locally("remote", h.Address, `"$(machine_functions); pack_record" >`, hostFolder(h, to))
+		p.add("Ask "+h.Name+" for the last change", fetch, Condition{Command: locally("is_up", h.Address)})
+	}
+	return p
+}

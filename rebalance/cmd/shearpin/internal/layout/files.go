@@ -1,0 +1,112 @@
+package layout
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+)
+
+const (
+	// PrometheusFolder has everything that Prometheus needs. No host can have its name.
+	PrometheusFolder = "_prometheus"
+	// ReadToken lets Prometheus read the metrics of managers and agents.
+	ReadToken = "read.token"
+	// SoleMember, in the private folder, has the configurations for the part of a [Recovery] in
+	// which the survivor is the only member of etcd.
+	SoleMember = "alone"
+)
+
+// AccessFolder has the files that clients and operators need. Unlike a host's folder, it stays when machines are retired.
+const AccessFolder = "_access"
+
+// Access returns the permanent path of ca.pem or admin.token.
+func Access(dir, name string) string { return filepath.Join(dir, AccessFolder, name) }
+
+// SharedMode is the mode of a machine's files. They are group-readable, because the services' group owns them in /etc/shearpin.
+const SharedMode = 0o640
+
+// WriteNew writes a file unless it already exists.
+func WriteNew(path string, text []byte, mode fs.FileMode) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return WriteFile(path, text, mode)
+}
+
+// WriteFile ignores the umask, because files keep their mode when they are copied to their hosts.
+func WriteFile(path string, text []byte, mode fs.FileMode) error {
+	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
+}
+
+// The CAs are replaced in three steps: the machines trust both the old and the new CAs, switch to new keys and certificates, and drop the old CAs.
+// No step needs the old CAs' keys. The state is kept at these paths in the private folder, so cluster.json doesn't change.
+const (
+	// Replacement is the folder that contains the other paths. It exists from the first step until the last step's script has finished.
+	Replacement = "replacement"
+	// NextCAs has the new CAs with their keys, until the switch moves them into the private folder. Until then, the old CAs issue certificates.
+	NextCAs = Replacement + "/next"
+	// BothCAs and NewCAs have the files that machines trust after the first step, and after the last one.
+	BothCAs = Replacement + "/both"
+	NewCAs  = Replacement + "/new"
+	// Switched is written when the switch script finishes. It lists the [AgentKey] of each host that was left out.
+	Switched = Replacement + "/switched"
+)
+
+// KeyPairs returns the file names of a host's certificates and keys, without extensions.
+func (c *Cluster) KeyPairs(h Host) []string {
+	all := []string{"agent", "engine"}
+	if c.HasManager(h) {
+		all = append(all, "manager", "control")
+	}
+	if c.HasEtcd(h) {
+		all = append(all, "etcd")
+	}
+	return all
+}
+
+// Exists is false only if a file is certainly missing. Any other error surfaces when the file is used.
+func Exists(path ...string) bool {
+	_, err := os.Stat(filepath.Join(path...))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// Replacing reports whether the CAs of a folder are being replaced.
+func Replacing(dir string) bool { return Exists(dir, Private, Replacement) }
+
+// AwaitsSwitch reports whether a folder has new CAs that don't issue its certificates yet.
+func AwaitsSwitch(dir string) bool { return Exists(dir, Private, NextCAs) }
+
+// AgentKey returns the SHA-256 of a host's agent key, which distinguishes the host from a successor with the same name.
+func AgentKey(privateDir, name string) (string, error) {
+	key, err := os.ReadFile(filepath.Join(privateDir, "agent-"+name+".key"))
+	return fmt.Sprintf("%x", sha256.Sum256(key)), err
+}
+
+// Folders names the folders that have copies of CAs and secrets.
+func (c *Cluster) Folders() []string { return append(Names(c.Hosts), PrometheusFolder, AccessFolder) }
+
+// CopyFile copies a file atomically.
+func CopyFile(from, to string, mode fs.FileMode) error {
+	text, err := os.ReadFile(from)
+	if err != nil {
+		return err
+	}
+	return WriteFile(to, text, mode)
+}
+
+// ProgressFolder is the folder, inside the private one, in which unfinished rolling work leaves files as marks.
+const ProgressFolder = "rolling"
+
+// Progress returns the folder with the marks of unfinished rolling work.
+func Progress(dir string) string { return filepath.Join(dir, Private, ProgressFolder) }
+
+// NextSecrets has the new password and tokens, below the private folder, until their script has finished.
+const NextSecrets = "secrets"
+
+// Secrets are the files with the engines' password and the tokens.
+var Secrets = []string{"password", "admin.token", ReadToken}

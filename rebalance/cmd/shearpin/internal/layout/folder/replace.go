@@ -1,0 +1,115 @@
+package folder
+
+import (
+	"crypto/rand"
+	"errors"
+	"os"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/authority"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+)
+
+// Trust prepares the first step of replacing the CAs. It also rebuilds a lost private folder.
+func Trust(c *layout.Cluster, dir string) error {
+	privateDir := filepath.Join(dir, layout.Private)
+	if err := restoreSecrets(c, dir); err != nil {
+		return err
+	}
+	if !layout.Exists(privateDir, layout.Description) {
+		if err := layout.WriteFile(filepath.Join(privateDir, layout.Rebuilt), nil, 0o600); err != nil {
+			return err
+		}
+	}
+	if err := authority.Trust(c, dir); err != nil {
+		return err
+	}
+	return errors.Join(WriteAccess(dir), c.Store(privateDir))
+}
+
+// Switch makes the new CAs the issuers, and gives all hosts new keys and certificates. It deletes the keys of the old CAs. It returns the
+// [layout.AgentKey] of each host in out.
+func Switch(c *layout.Cluster, dir string, out []layout.Host) (outKeys []string, err error) {
+	if layout.AwaitsSwitch(dir) {
+		if err := authority.Install(c, dir); err != nil {
+			return nil, err
+		}
+	}
+	c.Change = nil // the last change's script would copy certificates without their keys
+	if err := Write(c, dir, false); err != nil {
+		return nil, err
+	}
+	for _, h := range out {
+		key, err := layout.AgentKey(filepath.Join(dir, layout.Private), h.Name)
+		if err != nil {
+			return nil, err
+		}
+		outKeys = append(outKeys, key)
+	}
+	return outKeys, nil
+}
+
+// rekey replaces the engines' password and etcd's CA in the folder, once for each recovery. [Write] then creates the files that it deletes.
+func rekey(c *layout.Cluster, dir string) error {
+	if c.Change == nil || c.Change.Recovery == nil || c.Change.Recovery.Rekeyed {
+		return nil
+	}
+	privateDir := filepath.Join(dir, layout.Private)
+	draft := filepath.Join(privateDir, layout.SoleMember)
+	if err := os.RemoveAll(draft); err != nil {
+		return err
+	}
+	if err := authority.ReplaceEtcd(privateDir, draft); err != nil {
+		return err
+	}
+	errs := []error{layout.WriteFile(filepath.Join(privateDir, "password"), []byte(rand.Text()+"\n"), 0o600), os.RemoveAll(filepath.Join(privateDir, layout.NextSecrets, "password"))}
+	var stale []string
+	for _, name := range layout.Names(c.Hosts) {
+		stale = append(stale, name+"/password", name+"/etcd.key", layout.Private+"/etcd/etcd-"+name+".pem", layout.Private+"/etcd/etcd-"+name+".key")
+	}
+	for _, name := range stale {
+		errs = append(errs, os.RemoveAll(filepath.Join(dir, name)))
+	}
+	single := *c
+	single.Hosts = c.Hosts[:1]
+	for _, name := range []string{"cluster.yaml", "etcd.yaml"} {
+		text, err := configs.Render(&single, name, c.Hosts[0])
+		errs = append(errs, err, layout.WriteFile(filepath.Join(draft, name), text, layout.SharedMode))
+	}
+	c.Change.Recovery.Rekeyed = true // Write only stores this if it succeeds
+	return errors.Join(errs...)
+}
+
+// NewSecrets generates a new password and tokens, or keeps those of an unfinished earlier call.
+func NewSecrets(c *layout.Cluster, dir string) error {
+	next := filepath.Join(dir, layout.Private, layout.NextSecrets)
+	if err := errors.Join(c.CheckIntact(dir), atomicfile.MkdirAll(next, 0o700)); err != nil {
+		return err
+	}
+	for _, name := range layout.Secrets {
+		if err := layout.WriteNew(filepath.Join(next, name), []byte(rand.Text()+"\n"), layout.SharedMode); err != nil {
+			return err
+		}
+	}
+	return WriteAccess(dir)
+}
+
+// restoreSecrets copies missing secrets from the first manager's folder to the private folder. Earlier releases had no token for Prometheus.
+func restoreSecrets(c *layout.Cluster, dir string) error {
+	privateDir := filepath.Join(dir, layout.Private)
+	if err := atomicfile.MkdirAll(privateDir, 0o700); err != nil {
+		return err
+	}
+	for _, name := range layout.Secrets {
+		from := filepath.Join(dir, c.Hosts[0].Name, name)
+		if layout.Exists(privateDir, name) || name == layout.ReadToken && !layout.Exists(from) {
+			continue
+		}
+		if err := layout.CopyFile(from, filepath.Join(privateDir, name), 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,63 @@
+package layout
+
+import (
+	"slices"
+	"strings"
+)
+
+// Several operators may have copies of a folder, so the machines record which is current. A plan adds a line with a random ID to the folder's history before
+// it changes the first machine, and another when it has finished. Each time it gives the history to all machines that are up. A folder descends from the
+// cluster's last change if it has the last line of each machine. None of this needs a leader or a quorum.
+const (
+	History = "history"
+	// Rebuilt marks a private folder that was rebuilt from the machines' files. It takes their history, instead of being compared with it.
+	Rebuilt = "rebuilt"
+	// Outgoing has the files that a plan is giving to the machines.
+	Outgoing = "outgoing"
+)
+
+// CommandLine returns a subcommand of machines, as the history records it.
+func CommandLine(verb string, args ...string) string {
+	return strings.Join(append([]string{"shearpin machines", verb}, args...), " ")
+}
+
+// Arguments is the inverse of [ParseHost].
+func Arguments(hosts []Host) []string {
+	return Texts(hosts, func(h Host) string { return strings.TrimSuffix(h.Name+"="+h.Address+","+h.Group, ",") })
+}
+
+// Changes are the lines of a history: an ID, the time, the operator, and "began:" or "finished:" with a command line.
+type Changes []string
+
+// ParseHistory splits a history into its lines.
+func ParseHistory(text []byte) Changes {
+	return strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' })
+}
+
+// Last returns the last line, or "".
+func (c Changes) Last() string {
+	if len(c) == 0 {
+		return ""
+	}
+	return c[len(c)-1]
+}
+
+// DescendsFrom reports whether c includes the last change of another history.
+func (c Changes) DescendsFrom(other Changes) bool {
+	return len(other) == 0 || slices.Contains(c, other.Last())
+}
+
+// Unadded returns those hosts, as NAME=ADDRESS, that a command has begun to add, and that no later one has finished adding.
+func (c Changes) Unadded(hosts []Host) (pending []string) {
+	for _, host := range Arguments(hosts) {
+		for _, line := range slices.Backward(c) {
+			if slices.Contains(strings.Fields(line), host) {
+				if strings.Contains(line, " began: "+CommandLine("add")) {
+					pending = append(pending, host)
+				}
+				break
+			}
+		}
+	}
+	return pending
+}

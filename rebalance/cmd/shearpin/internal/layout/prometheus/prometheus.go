@@ -1,0 +1,77 @@
+// Package prometheus writes the files with which Prometheus monitors a cluster.
+package prometheus
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/authority"
+	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+)
+
+const prometheusFile = "prometheus.yml"
+
+var (
+	//go:embed prometheus.yml
+	prometheusConfig []byte
+	//go:embed alerts.yaml
+	alerts []byte
+)
+
+// Path returns the path of Prometheus's configuration in a cluster's folder.
+func Path(dir string) string { return filepath.Join(dir, layout.PrometheusFolder, prometheusFile) }
+
+// Write writes the folder for Prometheus. The targets are in files of their own, so that hosts can be added without replacing a
+// configuration that the operator may have edited.
+func Write(c *layout.Cluster, dir, privateDir string) error {
+	dir = filepath.Join(dir, layout.PrometheusFolder)
+	ca, caErr := os.ReadFile(filepath.Join(privateDir, authority.Trusted(privateDir, "ca.pem", "ca.pem")))
+	token, tokenErr := os.ReadFile(filepath.Join(privateDir, layout.ReadToken))
+	if err := errors.Join(caErr, tokenErr, atomicfile.MkdirAll(dir, 0o750)); err != nil {
+		return err
+	}
+	return errors.Join(
+		layout.WriteFile(filepath.Join(dir, "ca.pem"), ca, layout.SharedMode),
+		layout.WriteNew(filepath.Join(dir, layout.ReadToken), token, layout.SharedMode),
+		layout.WriteNew(filepath.Join(dir, prometheusFile), prometheusConfig, layout.SharedMode),
+		layout.WriteNew(filepath.Join(dir, "alerts.yaml"), alerts, layout.SharedMode),
+		writeTargets(filepath.Join(dir, "managers.json"), c.ManagerHosts(), layout.ControlPort),
+		writeTargets(filepath.Join(dir, "agents.json"), c.Hosts, layout.MetricsPort),
+	)
+}
+
+// writeTargets writes a file for Prometheus's file-based discovery.
+func writeTargets(path string, hosts []layout.Host, port int) error {
+	targets := layout.Texts(hosts, func(h layout.Host) string { return h.At(port) })
+	text, err := json.MarshalIndent([]map[string][]string{{"targets": targets}}, "", "  ")
+	if err != nil {
+		return err
+	}
+	return layout.WriteFile(path, append(text, '\n'), layout.SharedMode)
+}
+
+// WithoutReadToken returns the configurations in a written folder that don't let Prometheus in, such as those of an earlier release.
+func WithoutReadToken(c *layout.Cluster, dir string) (paths []string, err error) {
+	for _, h := range c.Hosts {
+		names := []string{"agent.yaml"}
+		if c.HasManager(h) {
+			names = append(names, "cluster.yaml")
+		}
+		for _, name := range names {
+			path := filepath.Join(dir, h.Name, name)
+			text, err := os.ReadFile(path)
+			if err != nil {
+				return nil, err
+			}
+			if !bytes.Contains(text, []byte(layout.ReadToken)) {
+				paths = append(paths, path)
+			}
+		}
+	}
+	return paths, nil
+}
