@@ -33,8 +33,8 @@ type initCommand struct {
 	System bool     `help:"Set up for the systemd unit: put the store in /var/lib/shearpin and the socket in /run/shearpin, and make the token readable by the folder's group."`
 
 	bucketFlags
-	hostFlags    `group:"For a whole cluster of real engines"`
-	replaceFlags `group:"For a whole cluster that is running (see also: shearpin machines)"`
+	hostFlags `group:"For a whole cluster of real engines"`
+	legacyFlags
 
 	nodes []rebalance.Node
 }
@@ -76,12 +76,12 @@ func (c *initCommand) validate() error {
 }
 
 func (c *initCommand) run(s streams) int {
-	script := &planFlags{folderFlags: folderFlags{Folder: c.Folder, SSHUser: c.SSHUser}, Script: true}
 	if c.replaces() {
-		return script.locked(s, func() int { return c.replace(script, s) })
+		change := keyChange{planFlags: c.script(), step: cmp.Or(c.ReplaceCA, stepSecrets), without: c.Without}
+		return change.run(s)
 	}
 	if c.wholeCluster() {
-		return script.locked(s, func() int { return c.writeCluster(script, s) })
+		return c.change.runOn(c.readOrNew, s)
 	}
 	text, err := c.text()
 	var file *config.Config

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/demo"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/deploy"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
@@ -85,28 +84,7 @@ func (f *planFlags) execute(plan *deploy.Plan, s streams) int {
 	return exitComplete
 }
 
-// asInit does the work of the equivalent flags of init.
-func (f *planFlags) asInit(hosts hostFlags, replace replaceFlags, s streams) int {
-	hosts.Folder, hosts.SSHUser = f.Folder, f.SSHUser
-	c := initCommand{Config: defaultConfig, Bucket: defaultBucket, hostFlags: hosts, replaceFlags: replace}
-	if err := c.validate(); err != nil {
-		if wrong, ok := errors.AsType[*demo.FlagError](err); ok && wrong.Flag == "--host" {
-			wrong.Flag = "machine" // this command takes machines as arguments, not with --host
-		}
-		return fail(err, exitUsage, s)
-	}
-	return f.locked(s, func() int {
-		if c.replaces() {
-			return c.replace(f, s)
-		}
-		if _, err := f.cluster(); err != nil { // init would make a new one
-			return fail(err, exitUsage, s)
-		}
-		return c.writeCluster(f, s)
-	})
-}
-
-// The subcommands that init also has as flags.
+// The subcommands that make a [hostChange] or a [keyChange].
 type (
 	certifyFlags struct {
 		planFlags
@@ -149,25 +127,31 @@ func (c *machinesAddCommand) run(s streams) int {
 	if len(c.New) == 0 && c.Managers == 0 {
 		return fail(errors.New("name the new machines as NAME=ADDRESS, or use --managers 3"), exitUsage, s)
 	}
-	return c.asInit(hostFlags{Host: c.New, Managers: c.Managers, Addresses: c.Addresses, Daemon: c.Daemon}, replaceFlags{}, s)
+	change := hostChange{planFlags: c.planFlags, managers: c.Managers, daemon: c.Daemon}
+	return change.parseAndRun(c.New, c.Addresses, s)
 }
 
 func (c *machinesReplaceCommand) run(s streams) int {
-	return c.asInit(hostFlags{Retire: strings.Split(c.Old, ","), Host: c.New, Addresses: c.Addresses, Daemon: c.Daemon}, replaceFlags{}, s)
+	change := hostChange{planFlags: c.planFlags, retire: strings.Split(c.Old, ","), daemon: c.Daemon}
+	return change.parseAndRun(c.New, c.Addresses, s)
 }
 
 func (c *machinesRetireCommand) run(s streams) int {
-	return c.asInit(hostFlags{Retire: c.Names}, replaceFlags{}, s)
+	change := hostChange{planFlags: c.planFlags, retire: c.Names}
+	return change.parseAndRun(nil, nil, s)
 }
 
 func (c *machinesRenewCommand) run(s streams) int {
-	return c.asInit(hostFlags{Renew: true, Addresses: c.Addresses}, replaceFlags{}, s)
+	change := hostChange{planFlags: c.planFlags, renew: true}
+	return change.parseAndRun(nil, c.Addresses, s)
 }
 
 func (c *machinesCACommand) run(s streams) int {
-	return c.asInit(hostFlags{}, replaceFlags{ReplaceCA: c.Step, Without: c.Without}, s)
+	change := keyChange{planFlags: c.planFlags, step: c.Step, without: c.Without}
+	return change.run(s)
 }
 
 func (c *machinesSecretsCommand) run(s streams) int {
-	return c.asInit(hostFlags{}, replaceFlags{ReplaceSecrets: true}, s)
+	change := keyChange{planFlags: c.planFlags, step: stepSecrets}
+	return change.run(s)
 }

@@ -28,19 +28,18 @@ func (c *machinesRecoverCommand) validate() error {
 
 // declare returns the cluster without the lost machines, and whether this begins a recovery. The folder doesn't change yet.
 func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool, err error) {
-	flags := initCommand{Config: defaultConfig, Bucket: defaultBucket}
-	flags.Folder, flags.Retire, flags.Host, flags.Addresses = c.Folder, strings.Split(c.Lost, ","), c.New, c.Addresses
-	if err := flags.validate(); err != nil {
+	change := hostChange{planFlags: c.planFlags}
+	if err := change.parse("machine", c.New, c.Addresses); err != nil {
 		return nil, false, err
 	}
 	if cluster, err = c.cluster(); err != nil {
 		return nil, false, err
 	}
 	cluster.Daemon = cmp.Or(c.Daemon, cluster.Daemon)
-	if begins, err = cluster.DeclareLost(c.Folder, flags.Retire, flags.hosts, c.Backup); err != nil {
+	if begins, err = cluster.DeclareLost(c.Folder, strings.Split(c.Lost, ","), change.hosts, c.Backup); err != nil {
 		return nil, false, err
 	}
-	return cluster, begins, flags.certify(cluster, true)
+	return cluster, begins, change.certify(cluster, true)
 }
 
 func (c *machinesRecoverCommand) run(s streams) int {
