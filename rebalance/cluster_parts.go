@@ -234,7 +234,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 func (c *Cluster) newUsers() *users.Service {
 	return &users.Service{
 		Stored: catalog.Keep[users.List](c.store, users.Name), Members: c.members, Agents: c.router.Remote, Manager: c.leadership.Manager,
-		Log: c.log.With("part", users.Name),
+		Health: c.health, Log: c.log.With("part", users.Name),
 		Delivered: func() {
 			if c.management != nil {
 				c.management.ForgetLogins()

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
@@ -15,11 +16,13 @@ var ErrNoPublishedMap = errors.New("no node has a map of the bucket")
 type AdoptIncompleteError struct {
 	Bucket string
 	Nodes  []string
+	// Without are the nodes that the caller had already left out.
+	Without []string
 }
 
 func (e *AdoptIncompleteError) Error() string {
 	return fmt.Sprintf("%s may have a newer map of %q and does not answer: wait for it or, if it is gone for good, run %s",
-		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, e.Nodes).Command)
+		strings.Join(e.Nodes, ", "), e.Bucket, advice.StoreUnconfirmed(e.Bucket, slices.Concat(e.Without, e.Nodes)).Command)
 }
 
 // DocumentsLostError means that a bucket was not flushed or deleted, because the caller did not confirm the loss with rebalance.DiscardDocuments.

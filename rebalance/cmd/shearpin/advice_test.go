@@ -469,6 +469,19 @@ var stories = map[string]func(t *testing.T){
 		c.healthy()
 		c.requireDocuments()
 	},
+	"a restored store, and no manager": func(t *testing.T) {
+		c := newTroubled(t, 3, 3, 2)
+		c.require("shearpin store backup old")
+		c.stop()
+		c.nodes[1].Kill()
+		c.nodes[2].Kill()
+		c.require("rm s.db; shearpin store restore old; mv cluster.yaml other.yaml")
+		text, err := c.run("shearpin buckets adopt orders --standalone --without n1 --config other.yaml")
+		require.Error(t, err)
+		_, command, found := strings.Cut(text, "gone for good, run ")
+		require.True(t, found, text)
+		c.require(command)
+	},
 	"another manager is gone": func(t *testing.T) {
 		c := newTroubled(t, 3, 3, 1)
 		c.startAgents()

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/console"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -275,6 +276,9 @@ func (c *bucketsAdoptCommand) standalone(s streams) (err error) {
 	}
 	defer func() { err = cmp.Or(err, closeAll(ctx)) }()
 	adopted, err := serve.Adopt(ctx, cluster, c.Name, c.Without)
+	if errors.As(err, new(*rebalance.AdoptIncompleteError)) { // its text ends with a command for a running manager
+		return fmt.Errorf("%w --standalone --config %s", err, advice.Word(c.path()))
+	}
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,8 @@ type Machine struct {
 	ClockOffset time.Duration
 	// Problem, Lookups and Unwritable are as in [hoststat.Report].
 	Problem, Lookups, Unwritable string
+	// HasUsers and LacksUsers are as in [hoststat.Report].
+	HasUsers, LacksUsers bool
 }
 
 // reading is an agent's report, with the times at which it was requested and received.

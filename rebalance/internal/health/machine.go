@@ -349,6 +349,7 @@ func (m *machine) measured(name string, r reading) {
 	}
 	n.Machine = Machine{Reported: true, Memory: r.Memory, Disk: r.Disk, ClockOffset: r.clockOffset(), Problem: r.Problem}
 	n.Machine.Lookups, n.Machine.Unwritable = r.Lookups, printable.Line(r.Unwritable)
+	n.Machine.HasUsers, n.Machine.LacksUsers = r.HasUsers, r.LacksUsers
 	if !r.Stopped.IsZero() {
 		n.stopped = r.answered.Add(r.Stopped.Sub(r.Time))
 	}

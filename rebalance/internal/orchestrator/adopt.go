@@ -12,7 +12,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/advice"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
@@ -97,7 +96,7 @@ func (a *adoption) find(ctx context.Context) error {
 		return a.Age.PublishedOn(ctx, node, a.bucket)
 	})
 	if silent := lists.Exclude(ask, slices.Sorted(maps.Keys(answers))...); len(silent) > 0 {
-		return &cluster.AdoptIncompleteError{Bucket: a.bucket, Nodes: silent}
+		return &cluster.AdoptIncompleteError{Bucket: a.bucket, Nodes: silent, Without: a.without}
 	}
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
@@ -119,14 +118,7 @@ func (a *adoption) document(ctx context.Context) (doc store.BucketDoc, err error
 	if a.from == "" {
 		return a.fromCopies(ctx)
 	}
-	return a.newest.Document(func(addr string) (string, error) {
-		i := slices.IndexFunc(a.Members.All(), func(n cluster.Node) bool { return n.Addr == addr })
-		if i < 0 {
-			return "", fmt.Errorf("the map of %q names %s, which is not a member: add it to the configuration, or run %s",
-				a.bucket, addr, advice.UnknownAddr(addr).Command)
-		}
-		return a.Members.All()[i].Name, nil
-	})
+	return a.newest.Document(func(addr string) (string, error) { return a.memberAt(ctx, addr) })
 }
 
 // fromCopies corrects the store's own map from the active copies. It is used when all engines have restarted and lost their maps.

@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/remote"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
@@ -29,6 +30,7 @@ type Service struct {
 	Stored  *catalog.Kept[List]
 	Members *catalog.Members
 	Agents  *remote.Agents
+	Health  *health.Monitor
 	// Manager identifies this start of the manager.
 	Manager string
 	// Delivered is called when an engine has received a new list.
@@ -168,7 +170,7 @@ func (s *Service) MayChangeCollections(user, password, bucket string) bool {
 func (s *Service) Behind() map[string]string {
 	latest := s.latest.Load()
 	if latest == nil {
-		return nil
+		return s.behindLostList()
 	}
 	behind, none := map[string]string{}, len(s.list()) == 0
 	active, failedOver := s.Members.ByMembership()
@@ -190,6 +192,23 @@ func (s *Service) Behind() map[string]string {
 	}
 	if len(behind) == 0 {
 		return nil
+	}
+	return behind
+}
+
+// behindLostList is [Service.Behind] for a store without a list. If an engine has users anyway, the
+// list was lost with an earlier store, and applications can't log in to nodes that joined later.
+func (s *Service) behindLostList() (behind map[string]string) {
+	if !slices.ContainsFunc(s.Members.All(), func(n cluster.Node) bool { return s.Health.Node(n.Name).Machine.HasUsers }) {
+		return nil
+	}
+	for _, node := range s.Members.Active() {
+		if s.Health.Node(node.Name).Machine.LacksUsers {
+			if behind == nil {
+				behind = map[string]string{}
+			}
+			behind[node.Name] = "it lacks the users that other nodes have, and the store has lost them: add all users again"
+		}
 	}
 	return behind
 }

@@ -27,7 +27,12 @@ const (
 	CreateErrorFile = "create-error"
 	// ProblemFile says why the running engine's configuration is not as it should be. It is empty if all is well.
 	ProblemFile = "problem"
+	// UsersFile has the applications' accounts, as a manager last sent them.
+	UsersFile = "users.json"
 )
+
+// noUsers is the content of [UsersFile] after the last account has been removed.
+const noUsers = `{"hashes":{},"privileges":{}}`
 
 // Space is the size of a file system or of memory, and how much of it is still available to the engine, in bytes. A Size of 0 means unknown.
 type Space struct {
@@ -48,6 +53,10 @@ type Report struct {
 	Stopped time.Time `json:"stopped,omitzero"`
 	// Problem is the content of [ProblemFile].
 	Problem string `json:"problem,omitempty"`
+	// HasUsers and LacksUsers say whether [UsersFile] has an account. Both are false if that is
+	// unknown, as it is before 0.8.
+	HasUsers   bool `json:"has_users,omitempty"`
+	LacksUsers bool `json:"lacks_users,omitempty"`
 	// Lookups says what is wrong with the agent's name lookups, and Unwritable why it can't record its manager's term. The agent adds both.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
@@ -106,6 +115,10 @@ func (m *Meter) Report() Report {
 			r.Stopped = stopped.ModTime()
 		}
 		r.Problem = m.readText(ProblemFile)
+		if users, err := os.Stat(filepath.Join(m.folder, UsersFile)); err == nil || errors.Is(err, fs.ErrNotExist) {
+			r.HasUsers = err == nil && users.Size() > int64(len(noUsers))
+			r.LacksUsers = !r.HasUsers
+		}
 	})
 	r.Time = time.Now()
 	return r

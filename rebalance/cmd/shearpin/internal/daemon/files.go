@@ -15,6 +15,7 @@ import (
 
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
+	"github.com/shearpin/shearpin/rebalance/internal/util/hoststat"
 )
 
 // The files in the daemon's folder.
@@ -23,7 +24,7 @@ const (
 	passwordsFile  = "passwords.json"
 	privilegesFile = "rbac.json"
 	keeperFile     = "keeper.password"
-	usersFile      = "users.json"
+	usersFile      = hoststat.UsersFile
 	filesLock      = "files.lock"
 )
 
