@@ -199,6 +199,17 @@ type Managers struct {
 	EmptyStore bool `json:"empty_store,omitempty"`
 	// LostButAnswering are the nodes that a recovery has declared lost in the last 30 days, but whose addresses accept connections.
 	LostButAnswering []cluster.Node `json:"lost_but_answering,omitempty"`
+	// Strays are managers that are running, but don't belong to the cluster. They are not in Standbys.
+	Strays []StrayManager `json:"strays,omitempty"`
+}
+
+// StrayManager is a manager that was retired, or that the leader's configuration doesn't list.
+type StrayManager struct {
+	Name string `json:"name"`
+	// ClaimedURL is the URL that the manager reports for itself. Don't send a token there.
+	ClaimedURL string `json:"claimed_url,omitempty"`
+	// Reason says why the manager doesn't count.
+	Reason string `json:"reason"`
 }
 
 // Manager is a leader or a standby.
@@ -208,6 +219,12 @@ type Manager struct {
 	URL string `json:"url,omitempty"`
 	// Unfit is the reason why this manager can't act as leader, such as an expired certificate.
 	Unfit string `json:"unfit,omitempty"`
+	// Differs lists the cluster-wide keys, separated by commas, in which a standby's configuration
+	// differs from the leader's. Standbys before 0.8 are not compared.
+	Differs string `json:"differs,omitempty"`
+	// Unverified means that managers have been retired, and that this standby's release is too old to
+	// show that it isn't one of them.
+	Unverified bool `json:"unverified,omitempty"`
 }
 
 // EtcdMember is one of the endpoints of etcd.

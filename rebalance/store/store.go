@@ -99,6 +99,10 @@ type Standby struct {
 	Unfit string `json:"unfit,omitempty"`
 	// BucketKinds is false if the standby's release is too old to open a store that has had an ephemeral or Magma bucket.
 	BucketKinds bool `json:"bucket_kinds,omitempty"`
+	// ID distinguishes the standby from a predecessor with the same name and address. Settings
+	// summarizes its configuration, for the leader to compare. Both are optional. Since 0.8.
+	ID       string `json:"id,omitempty"`
+	Settings string `json:"settings,omitempty"`
 	// BucketSettings is false if its release is older than 0.8: see [Buckets.RequireBucketSettings].
 	BucketSettings bool `json:"bucket_settings,omitempty"`
 }

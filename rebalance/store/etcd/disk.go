@@ -21,6 +21,8 @@ import (
 //
 //	leader        the manager that has the store, in JSON; it has a lease
 //	standbys/ID   a standby, in JSON; it has a lease
+//	retired/ID    "retired", for the [Profile].ID of a manager that must not lead; since 0.8
+//	strays/ID     like standbys/ID, for a retired manager, so that no release counts it; since 0.8
 //	head          the last revision, and a random text for each commit: "17 5MX2…"
 //	entries/KEY   revision and value of an entry: "12 {…}", or "12z " and the compressed value
 const (
@@ -31,6 +33,10 @@ const (
 	afterEntries  = "entries0"
 	standbysKey   = "standbys/"
 	afterStandbys = "standbys0"
+	retiredKey    = "retired/"
+	afterRetired  = "retired0"
+	straysKey     = "strays/"
+	afterStrays   = "strays0"
 
 	// largeValue is the size above which values are compressed.
 	largeValue = 4 << 10

@@ -37,6 +37,9 @@ type Options struct {
 	// Fitness returns an error if this manager is unfit to be the leader, and is called twice a second. An unfit standby lets other standbys become
 	// leader first. Nil means always fit. The leader's cluster calls it too.
 	Fitness func() error
+	// Profile is called as often as Fitness, and may be nil. A retired manager keeps waiting in
+	// [Open], so that the leader can report it, and fails in [OpenNow].
+	Profile func() Profile
 }
 
 // Format leaves out the password.
@@ -48,7 +51,7 @@ func (o Options) Format(f fmt.State, _ rune) {
 type Wait struct {
 	Leader string    // Leader is the name of the current leader, empty if none is known.
 	URL    string    // URL is the leader's URL, if it has one.
-	Err    error     // Err says why etcd is unavailable, if it is.
+	Err    error     // Err says why etcd is unavailable, if it is, or is [ErrRetired].
 	Since  time.Time // Since is when the failure in Err began.
 }
 
@@ -116,6 +119,9 @@ func newWaiter(o Options, noWait bool) *waiter {
 	if o.Fitness == nil {
 		o.Fitness = func() error { return nil }
 	}
+	if o.Profile == nil {
+		o.Profile = func() Profile { return Profile{} }
+	}
 	return &waiter{Options: &o, dial: dial, noWait: noWait}
 }
 
@@ -135,12 +141,19 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 
 // try opens the store if nobody has it. It returns neither store nor error if we have to wait.
 func (w *waiter) try(ctx context.Context) (*Store, error) {
-	unfit := w.Fitness()
-	leader, err := w.elect(ctx, unfit != nil)
-	if ctx.Err() != nil {
+	unfit, profile := w.Fitness(), w.Profile()
+	leader, err := w.elect(ctx, profile, unfit != nil)
+	switch {
+	case ctx.Err() != nil:
 		return nil, ctx.Err()
-	}
-	if err != nil {
+	case errors.Is(err, ErrRetired) && w.noWait:
+		return nil, w.failed(err)
+	case errors.Is(err, ErrRetired):
+		w.failures = 0
+		w.report(Wait{Err: err})
+		w.announce(ctx, straysKey, profile, nil)
+		return nil, nil
+	case err != nil:
 		if w.failures++; w.failures == 1 {
 			w.since = time.Now()
 		}
@@ -164,9 +177,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		return nil, w.failed(fmt.Errorf("%w: %s", store.ErrInUse, leaderOf(leader).Name))
 	}
 	w.report(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
-	if err := w.announce(ctx, unfit); err != nil { // until this succeeds, the leader reports this standby as missing
-		w.Log.Debug("standby_not_announced", "err", err)
-	}
+	w.announce(ctx, standbysKey, profile, unfit)
 	return nil, nil
 }
 
@@ -174,7 +185,8 @@ func (w *waiter) failed(err error) error { return &store.FileError{Path: "etcd "
 
 // report reports the reason for waiting, if it has changed.
 func (w *waiter) report(now Wait) {
-	if now.Leader == w.reported.Leader && (now.Err == nil) == (w.reported.Err == nil) {
+	if now.Leader == w.reported.Leader && (now.Err == nil) == (w.reported.Err == nil) &&
+		errors.Is(now.Err, ErrRetired) == errors.Is(w.reported.Err, ErrRetired) {
 		return
 	}
 	w.reported = now
@@ -189,7 +201,7 @@ func (w *waiter) report(now Wait) {
 }
 
 // elect returns the leader. If there is none, we try to become it, unless we are unfit and other standbys may still do so.
-func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err error) {
+func (w *waiter) elect(ctx context.Context, profile Profile, unfit bool) (leader string, err error) {
 	fresh := w.calls == nil
 	if fresh {
 		if w.calls, w.disconnect, err = w.dial(*w.Options); err != nil {
@@ -200,6 +212,9 @@ func (w *waiter) elect(ctx context.Context, unfit bool) (leader string, err erro
 		if err := withTimeout(ctx, w.calls.Agree); err != nil {
 			return "", err
 		}
+	}
+	if err := w.syncRetired(ctx, w.calls, profile); err != nil {
+		return "", err
 	}
 	key := w.Prefix + leaderKey
 	err = withTimeout(ctx, func(ctx context.Context) error {
@@ -261,7 +276,9 @@ func (w *waiter) lead(ctx context.Context) (*Store, error) {
 		return nil, ctx.Err()
 	case err == nil:
 		w.Log.Info("leading", "name", w.Name)
-		return &Store{Store: s, lease: l, prefix: w.Prefix, options: w.Options}, nil
+		opened := &Store{Store: s, lease: l, prefix: w.Prefix, options: w.Options}
+		l.running.Go(opened.watchRetirement)
+		return opened, nil
 	case l.Err() != nil && !w.noWait:
 		w.report(Wait{Err: err, Since: time.Now()})
 		return nil, nil

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"strings"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -26,9 +27,13 @@ const (
 
 // Standbys lists the managers that are waiting for this store. A standby that has died stays in the
 // list for another 5 s.
-func (s *Store) Standbys(ctx context.Context) (all []Standby, err error) {
+func (s *Store) Standbys(ctx context.Context) ([]Standby, error) {
+	return s.readAnnouncements(ctx, standbysKey, afterStandbys)
+}
+
+func (s *Store) readAnnouncements(ctx context.Context, from, before string) (all []Standby, err error) {
 	err = withTimeout(ctx, func(ctx context.Context) error {
-		found, err := s.calls.Read(ctx, s.prefix+standbysKey, s.prefix+afterStandbys, maxStandbys)
+		found, err := s.calls.Read(ctx, s.prefix+from, s.prefix+before, maxStandbys)
 		for _, one := range found {
 			var standby Standby
 			if json.Unmarshal([]byte(one.value), &standby) == nil { // otherwise another program wrote the key
@@ -51,20 +56,25 @@ type announcement struct {
 	stored *Standby // nil until it is stored in etcd
 }
 
-// announce tells the leader about this standby.
-func (w *waiter) announce(ctx context.Context, unfit error) error {
+// announce tells the leader about this manager, under standbysKey or straysKey. Until that
+// succeeds, the leader reports a standby as missing.
+func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
 	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
+	is.ID, is.Settings = profile.ID, profile.Settings
+	if !strings.HasPrefix(a.key, w.Prefix+under) {
+		w.withdraw(ctx)
+	}
 	if unfit != nil {
 		is.Unfit = unfit.Error()
 	}
-	return withTimeout(ctx, func(ctx context.Context) (err error) {
+	err := withTimeout(ctx, func(ctx context.Context) (err error) {
 		if a.lease != 0 {
 			if err = w.calls.KeepAliveOnce(ctx, a.lease); errors.Is(err, rpctypes.ErrLeaseNotFound) {
 				a.lease = 0
 			}
 		}
 		if a.lease == 0 {
-			*a = announcement{key: w.Prefix + standbysKey + rand.Text()}
+			*a = announcement{key: w.Prefix + under + rand.Text()}
 			a.lease, err = w.calls.Grant(ctx, leaseTime)
 		}
 		if err != nil || a.stored != nil && *a.stored == is {
@@ -76,6 +86,9 @@ func (w *waiter) announce(ctx context.Context, unfit error) error {
 		}
 		return err
 	})
+	if err != nil {
+		w.Log.Debug("standby_not_announced", "err", err)
+	}
 }
 
 // withdraw removes the announcement. If that fails, its lease expires by itself.

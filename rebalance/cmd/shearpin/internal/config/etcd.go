@@ -89,6 +89,7 @@ func (k *checker) etcdFiles() {
 	if plain := slices.DeleteFunc(slices.Clone(e.Endpoints), encrypted); len(plain) > 0 && len(plain) < len(e.Endpoints) {
 		k.warnf("etcd.endpoints", "mixes http and https: the store is sent unencrypted to %s", strings.Join(plain, ", "))
 	}
+	k.retiredManagers()
 	k.authority("etcd.ca", e.CA)
 	k.certificate("etcd", e.Certificate, e.Key)
 	if e.PasswordFile == "" {
@@ -104,6 +105,7 @@ func (c *Config) EtcdOptions(log *slog.Logger) (etcd.Options, error) {
 	e := c.Etcd
 	host, err := os.Hostname()
 	out := etcd.Options{Endpoints: e.Endpoints, Prefix: e.Prefix, User: e.User, Name: fmt.Sprintf("%s (pid %d)", host, os.Getpid()), Log: log}
+	out.Profile = c.Profile
 	var files *kv.TLSFiles
 	if err == nil && slices.ContainsFunc(e.Endpoints, encrypted) {
 		files, err = kv.NewTLSFiles(kv.TLSPaths{CA: c.Resolve(e.CA), Certificate: c.Resolve(e.Certificate), Key: c.Resolve(e.Key)}, log)

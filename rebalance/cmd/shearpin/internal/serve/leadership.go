@@ -30,11 +30,16 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	options.URL, options.Fitness = ownURL(ctx, m.config, net.InterfaceAddrs, log), m.fitness
+	options.URL, options.Fitness, options.Profile = ownURL(ctx, m.config, net.InterfaceAddrs, log), m.fitness, m.profile
 	options.Waiting = func(w etcd.Wait) {
 		now := &obstacle{text: w.Leader + " leads the cluster", leader: w.URL}
-		if w.Err != nil {
+		switch listed := m.configuration.current().Managers; {
+		case errors.Is(w.Err, etcd.ErrRetired):
+			now.text = "its machine was retired"
+		case w.Err != nil:
 			now = &obstacle{text: "the store is unavailable", since: w.Since, err: w.Err}
+		case w.URL != "" && len(listed) > 0 && !slices.Contains(listed, w.URL): // commands won't find that leader
+			now.err = fmt.Errorf("its URL %s is not listed under managers; if its machine was retired, stop its services", w.URL)
 		}
 		m.obstacle.Store(now)
 	}

@@ -77,15 +77,12 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 	if unfit := m.fitness(); unfit != nil {
 		now.Leader.Unfit = unfit.Error()
 	}
-	if standbys, err := etcdStore.Standbys(ctx); err == nil { // otherwise the members say why
-		now.Standbys = []client.Manager{}
-		for _, s := range standbys {
-			if !slices.Contains(file.Managers, s.URL) { // only name configured URLs, because the page sends its token there
-				s.URL = ""
-			}
-			now.Standbys = append(now.Standbys, client.Manager{Name: s.Name, URL: s.URL, Unfit: s.Unfit})
+	now.Strays = before.Strays
+	if waiting, err := etcdStore.Standbys(ctx); err == nil { // otherwise the members say why
+		if retired, err := etcdStore.RetiredManagers(ctx); err == nil {
+			running := roster{leader: m.profile(), leaderURL: now.Leader.URL, listed: file.Managers, waiting: waiting, retired: retired}
+			now.Standbys, now.Strays = running.classify()
 		}
-		slices.SortFunc(now.Standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
 	}
 	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
 	now.EtcdPeers, _ = etcdStore.Peers(ctx) // if this fails, the members say why
@@ -141,6 +138,9 @@ func (m *Manager) managerMetrics() (all []prometheus.Collector) {
 	gauge("shearpin_standbys_lost", "Managers that are missing, or not fit to lead.", func(now *client.Managers) int {
 		return now.Missing + len(slices.DeleteFunc(slices.Clone(now.Standbys), func(s client.Manager) bool { return s.Unfit == "" }))
 	})
+	gauge("shearpin_stray_managers", "Managers that are running, but are retired or not listed.", func(now *client.Managers) int {
+		return len(now.Strays)
+	})
 	gauge("shearpin_etcd_members_failing", "Endpoints of etcd that can't be used.", func(now *client.Managers) int {
 		return len(slices.DeleteFunc(slices.Clone(now.Etcd), func(e client.EtcdMember) bool { return e.Problem == "" }))
 	})
@@ -156,6 +156,7 @@ type ownFiles struct {
 	read     time.Time
 	expiries []config.Expiry
 	unfit    error
+	profile  etcd.Profile
 }
 
 func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
@@ -167,6 +168,12 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	}
 	file := m.configuration.current()
 	f.read, f.expiries = time.Now(), file.Expiries()
+	var callers []config.Caller
+	if access := m.access.Load(); access != nil {
+		callers = access.callers
+	}
+	f.profile = file.Profile()
+	f.profile.Settings = m.config.SharedSettings(file, callers)
 	_, f.unfit = file.Cluster(slog.New(slog.DiscardHandler))
 	for _, e := range f.expiries {
 		// A leader needs these to reach agents and engines.
@@ -181,6 +188,14 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 func (m *Manager) fitness() error {
 	_, unfit := m.checkOwnFiles()
 	return unfit
+}
+
+// profile implements [etcd.Options].Profile.
+func (m *Manager) profile() etcd.Profile {
+	_, _ = m.checkOwnFiles() // fitness reports the error
+	m.files.mu.Lock()
+	defer m.files.mu.Unlock()
+	return m.files.profile
 }
 
 func (m *Manager) expiries() []config.Expiry {

@@ -18,7 +18,7 @@ func Managers(m *client.Managers) []Finding {
 	if m == nil {
 		return nil
 	}
-	found := ManagerFailures(m)
+	found := append(ManagerFailures(m), unwantedLeaders(m)...)
 	for _, e := range m.Etcd {
 		if e.Outdated {
 			found = append(found, findingf(Warning, "etcd member %s has version %s: upgrade it to %s or later", e.Endpoint, e.Version, etcd.OldestVersion))
@@ -34,6 +34,26 @@ func Managers(m *client.Managers) []Finding {
 	}
 	if EtcdSize(m) == 2 {
 		found = append(found, findingf(Warning, "etcd has only two members, so losing either stops all managers"))
+	}
+	return found
+}
+
+// unwantedLeaders names the managers that don't belong to the cluster, or that would change its
+// settings if they took over.
+func unwantedLeaders(m *client.Managers) (found []Finding) {
+	for _, s := range m.Strays {
+		found = append(found, findingf(Warning, "manager %s is running, but doesn't count: %s. Stop and disable its services",
+			strings.TrimSuffix(s.Name+" at "+s.ClaimedURL, " at "), s.Reason))
+	}
+	for _, s := range m.Standbys {
+		if s.Unverified {
+			found = append(found, findingf(Warning, "manager %s has an older release, so it can't be told from a retired one. "+
+				"Upgrade it, or stop it if its machine was replaced", s.Name))
+		}
+		if s.Differs != "" {
+			found = append(found, findingf(Warning, "manager %s has other settings than the leader: %s. "+
+				"Make their configurations agree, and restart the one that you have changed", s.Name, s.Differs))
+		}
 	}
 	return found
 }

@@ -1,0 +1,102 @@
+package config
+
+import (
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/json"
+	"fmt"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/store/etcd"
+)
+
+// This file has what managers tell each other about their configurations.
+
+// RetiredManagersFile lies next to a manager's configuration, and has the peer_tls certificates of
+// the managers that must never lead again. No key names it, because after a rollback the older
+// release would refuse that key.
+const RetiredManagersFile = "retired-managers.pem"
+
+// Profile reads the IDs of this manager and of the retired ones. It leaves Settings empty.
+func (c *Config) Profile() (profile etcd.Profile) {
+	if c.PeerTLS != nil {
+		if chain := c.certificates(c.PeerTLS.Certificate); len(chain) > 0 {
+			profile.ID = managerID(chain[0])
+		}
+	}
+	for _, certificate := range c.certificates(RetiredManagersFile) {
+		profile.Retired = append(profile.Retired, managerID(certificate))
+	}
+	return profile
+}
+
+// managerID hashes the public key, which stays the same when the certificate is renewed.
+func managerID(certificate *x509.Certificate) string {
+	return fmt.Sprintf("%x", sha256.Sum256(certificate.RawSubjectPublicKeyInfo))
+}
+
+// retiredManagers warns of a file that doesn't have the intended effect.
+func (k *checker) retiredManagers() {
+	profile := k.c.Profile()
+	if _, err := os.Stat(k.c.Resolve(RetiredManagersFile)); err == nil && len(profile.Retired) == 0 {
+		k.warnf("etcd", "%s is ignored, because no certificate can be read from it", RetiredManagersFile)
+	}
+	if slices.Contains(profile.Retired, profile.ID) {
+		k.warnf("peer_tls.certificate", "is also in %s: each manager needs a key of its own", RetiredManagersFile)
+	}
+}
+
+// localKeys may differ between managers: they have a machine's addresses, paths and logins, or only
+// matter for a new cluster. Every other key is cluster-wide.
+var localKeys = []string{
+	"nodes", "buckets", "credentials", "tls", "peer_tls", "store", "etcd", "managers", "control", "log",
+	"management.listen", "management.advertise", "management.external", "management.certificate", "management.key",
+}
+
+// SharedSettings returns KEY=DIGEST for each cluster-wide setting that is in force, separated by
+// spaces. The manager has started with c, has last reloaded latest, and accepts these callers.
+func (c *Config) SharedSettings(latest *Config, callers []Caller) string {
+	var tokens []string
+	for _, caller := range callers {
+		tokens = append(tokens, fmt.Sprintf("%s %s %x", caller.Name, caller.Role, caller.Digest))
+	}
+	slices.Sort(tokens)
+	// Two bytes for all tokens together reveal a difference, but are too few to confirm a guess.
+	digests := []string{fmt.Sprintf("control.tokens=%.2x", sha256.Sum256(fmt.Append(nil, tokens)))}
+	return strings.Join(append(digests, digestSettings("", reflect.ValueOf(*c), reflect.ValueOf(*latest))...), " ")
+}
+
+func digestSettings(path string, started, latest reflect.Value) (digests []string) {
+	if started.Kind() != reflect.Struct {
+		inForce := started
+		if canChange(path) {
+			inForce = latest
+		}
+		text, _ := json.Marshal(inForce.Interface()) // encoding scalars and lists of them can't fail
+		return []string{fmt.Sprintf("%s=%.4x", path, sha256.Sum256(text))}
+	}
+	for i := range started.NumField() {
+		if key := started.Type().Field(i).Tag.Get("yaml"); key != "-" && !slices.Contains(localKeys, join(path, key)) {
+			digests = append(digests, digestSettings(join(path, key), started.Field(i), latest.Field(i))...)
+		}
+	}
+	return digests
+}
+
+// DifferingSettings compares two results of [Config.SharedSettings], and returns the sorted keys
+// that differ. It ignores keys that only one manager's release knows.
+func DifferingSettings(ours, theirs string) (keys []string) {
+	digests := map[string]string{}
+	for setting := range strings.FieldsSeq(ours + " " + theirs) {
+		key, digest, _ := strings.Cut(setting, "=")
+		if first, ok := digests[key]; ok && first != digest {
+			keys = append(keys, key)
+		}
+		digests[key] = digest
+	}
+	slices.Sort(keys)
+	return keys
+}

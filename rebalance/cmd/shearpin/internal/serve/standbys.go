@@ -1,0 +1,56 @@
+package serve
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/client"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
+	"github.com/shearpin/shearpin/rebalance/store/etcd"
+)
+
+// roster has the managers that are running, and the facts that decide which of them count.
+type roster struct {
+	// leader is the profile of this manager, and leaderURL its entry in listed, or "".
+	leader    etcd.Profile
+	leaderURL string
+	// listed are the URLs of the configured managers.
+	listed           []string
+	waiting, retired []etcd.Standby
+}
+
+// classify separates the standbys from the managers that don't belong to the cluster.
+func (r roster) classify() (standbys []client.Manager, strays []client.StrayManager) {
+	standbys = []client.Manager{}
+	stray := func(s etcd.Standby, reason string) {
+		strays = append(strays, client.StrayManager{Name: s.Name, ClaimedURL: s.URL, Reason: reason})
+	}
+	for _, s := range r.retired {
+		stray(s, "its machine was retired")
+	}
+	for _, s := range r.waiting {
+		isListed, isUnverified := slices.Contains(r.listed, s.URL), s.ID == "" && len(r.leader.Retired) > 0
+		switch {
+		case s.URL != "" && len(r.listed) > 0 && !isListed:
+			stray(s, "it is not listed under the leader's key managers, yet it could become the leader")
+		case isListed && isUnverified && r.isTaken(s.URL):
+			stray(s, "a manager of a newer release also has its URL, yet it could become the leader")
+		default:
+			if !isListed { // only name configured URLs, because the page sends its token there
+				s.URL = ""
+			}
+			standbys = append(standbys, client.Manager{
+				Name: s.Name, URL: s.URL, Unfit: s.Unfit, Unverified: isUnverified,
+				Differs: strings.Join(config.DifferingSettings(r.leader.Settings, s.Settings), ", "),
+			})
+		}
+	}
+	slices.SortFunc(standbys, func(a, b client.Manager) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(strays, func(a, b client.StrayManager) int { return strings.Compare(a.Name, b.Name) })
+	return standbys, strays
+}
+
+// isTaken reports whether a URL belongs to a manager that is known not to be retired.
+func (r roster) isTaken(url string) bool {
+	return url == r.leaderURL || slices.ContainsFunc(r.waiting, func(s etcd.Standby) bool { return s.URL == url && s.ID != "" })
+}
