@@ -24,6 +24,7 @@ type machinesCommand struct {
 	Update        machinesUpdateCommand  `cmd:"" help:"Bring the folder up to date with the changes that were made from other copies."`
 	Cancel        machinesCancelCommand  `cmd:"" help:"Put the folder back as it was before --script, if the script has not changed a machine."`
 	Seal          machinesSealCommand    `cmd:"" hidden:"" help:"Print the encrypted copy of the folder that the machines keep."`
+	Step          machinesStepCommand    `cmd:"" hidden:"" help:"Make a decision for a running plan."`
 }
 
 // planFlags say what to do with a plan.

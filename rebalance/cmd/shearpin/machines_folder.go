@@ -19,11 +19,18 @@ import (
 type folderFlags struct {
 	Folder  string `default:"cluster" placeholder:"DIR" help:"The folder that init wrote (${default})."`
 	SSHUser string `name:"ssh-user" placeholder:"NAME" help:"Log in as this user with sudo, instead of root. The folder remembers it."`
+
+	AssumeDown []string `placeholder:"ADDRESS" help:"Treat a machine as down, because it is gone and another one answers at its address."`
 }
 
 func (f *folderFlags) validate() error {
 	if err := folder.CheckUser(cmp.Or(f.SSHUser, "root")); err != nil {
 		return badFlag("--ssh-user", printable.Text(f.SSHUser), err.Error())
+	}
+	for _, address := range f.AssumeDown {
+		if !layout.IsHost(address) {
+			return badFlag("--assume-down", printable.Text(address), "must be a host name or an IP address")
+		}
 	}
 	return checkPath("--folder", f.Folder)
 }
@@ -76,6 +83,7 @@ func (f *folderFlags) operator() (o deploy.Operator, err error) {
 	if o.User = f.SSHUser; o.User == "" {
 		o.User, err = folder.ReadUser(f.Folder)
 	}
+	o.Down = f.AssumeDown
 	o.Program, _ = os.Executable() // if that is unknown, the plan looks in the PATH
 	return o, err
 }

@@ -39,6 +39,7 @@ type (
 		rollingFlags
 
 		Package string `arg:"" help:"The Debian package of Shearpin."`
+		Force   bool   `help:"Install the package even if its release cannot read the store."`
 	}
 	handOverCommand struct {
 		managerFlags
@@ -62,14 +63,14 @@ func (c *machinesUpgradeCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitUsage, s)
 	}
-	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents))}
+	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents)), Force: c.Force}
 	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
 func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	cluster, err := f.cluster()
 	if err == nil {
-		err = cluster.CheckFinished()
+		err = cmp.Or(cluster.CheckFinished(), folder.ProtectTokens(cluster, f.Folder))
 	}
 	if err == nil {
 		work.Program, err = os.Executable()
@@ -84,7 +85,10 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 	}
 	anyLeader := waitCommand{managerFlags: managerFlags{Config: f.Folder}, Timeout: min(f.Timeout, time.Minute), Verbose: true}
 	status, exit := anyLeader.await(s)
-	if exit != exitComplete {
+	if exit != exitComplete && anyLeader.hasTimedOut && work.Package != "" {
+		work.StoreTooNew = f.runPlan(deploy.For(cluster, f.Folder).StoreTooNewPlan(), s) == exitComplete
+	}
+	if exit != exitComplete && !work.StoreTooNew {
 		return exit
 	}
 	work.Timeout = f.Timeout
@@ -104,6 +108,11 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 
 // rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
 func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, status client.Status) (*deploy.Plan, error) {
+	if work.StoreTooNew {
+		plan := deploy.For(cluster, dir).RollingPlan(work)
+		plan.Notes = append(plan.Notes, "The installed release can't read the store, so there is no backup, and no wait between machines.")
+		return plan, nil
+	}
 	hosts := layout.Names(cluster.Hosts)
 	var members []string
 	for _, m := range status.Members {

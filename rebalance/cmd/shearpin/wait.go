@@ -33,6 +33,8 @@ type waitCommand struct {
 
 	// also returns further unmet conditions, for other commands that wait.
 	also func(client.Status) []string
+	// hasTimedOut tells those commands that the wait was neither interrupted nor refused.
+	hasTimedOut bool
 }
 
 func (c *waitCommand) validate() error {
@@ -100,6 +102,7 @@ func (c *waitCommand) await(s streams) (status client.Status, exit int) {
 	case !errors.As(err, &late):
 		return status, c.status(err, s)
 	}
+	c.hasTimedOut = true
 	c.show(waitResult{Missing: conditions.Reasons(late.Unmet)}, "", s)
 	if !answered {
 		return status, exitUnreachable

@@ -3,6 +3,7 @@
 _shearpin() {
   local line=${COMP_LINE:0:COMP_POINT} words word
   # COMP_WORDS would be split at = and : too. Without -r, read undoes the backslashes that we have put in.
+  # shellcheck disable=SC2162
   read -a words <<< "$line"
   [[ $line == *[^\\][[:blank:]] ]] && words+=("")
   # The shell only replaces what follows the last of these characters.

@@ -1,6 +1,7 @@
 package configs
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -20,7 +21,11 @@ func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 	if err := yaml.UnmarshalWithOptions(fresh, &want, yaml.UseOrderedMap()); err != nil {
 		return err
 	}
-	return edit(path, func(has yaml.MapSlice) (changes yaml.MapSlice) {
+	return edit(path, relisting(want, nodes, managers))
+}
+
+func relisting(want yaml.MapSlice, nodes []string, managers bool) func(has yaml.MapSlice) yaml.MapSlice {
+	return func(has yaml.MapSlice) (changes yaml.MapSlice) {
 		if value(want, "nodes") != nil {
 			changes = append(changes, yaml.MapItem{Key: "nodes", Value: mergeNodes(value(has, "nodes"), value(want, "nodes"), nodes)})
 		}
@@ -37,7 +42,7 @@ func Relist(path string, fresh []byte, nodes []string, managers bool) error {
 			changes = append(changes, yaml.MapItem{Key: key, Value: value(want, key)})
 		}
 		return changes
-	})
+	}
 }
 
 func mergeNodes(has, want any, names []string) (merged []any) {
@@ -56,10 +61,19 @@ func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 	if err != nil {
 		return err
 	}
+	text, err := editText(path, old, changes)
+	if err != nil || bytes.Equal(text, old) {
+		return err
+	}
+	return layout.WriteFile(path, text, layout.SharedMode)
+}
+
+// editText is [edit] in memory. The path is only for errors.
+func editText(path string, old []byte, changes func(has yaml.MapSlice) yaml.MapSlice) ([]byte, error) {
 	var want, got yaml.MapSlice
 	comments := yaml.CommentMap{}
 	if err := yaml.UnmarshalWithOptions(old, &want, yaml.UseOrderedMap(), yaml.CommentToMap(comments)); err != nil {
-		return fmt.Errorf("%s: %w", path, err)
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	text := string(old)
 	for _, change := range changes(want) {
@@ -70,19 +84,20 @@ func edit(path string, changes func(has yaml.MapSlice) yaml.MapSlice) error {
 		var block []byte
 		if change.Value != nil {
 			kept := keptComments(comments, "$."+key, value(want, key), change.Value)
+			var err error
 			if block, err = yaml.MarshalWithOptions(yaml.MapSlice{change}, yaml.IndentSequence(true), yaml.WithComment(kept)); err != nil {
-				return fmt.Errorf("%s: %w", path, err)
+				return nil, fmt.Errorf("%s: %w", path, err)
 			}
 		}
 		want, text = set(want, change), replaceKey(text, key, string(block))
 	}
 	if text == string(old) {
-		return nil
+		return old, nil
 	}
 	if err := yaml.UnmarshalWithOptions([]byte(text), &got, yaml.UseOrderedMap()); err != nil || !reflect.DeepEqual(want, got) {
-		return errors.Join(fmt.Errorf("%s cannot be updated: give each top-level key a line of its own, and use no anchors", path), err)
+		return nil, errors.Join(fmt.Errorf("%s cannot be updated: give each top-level key a line of its own, and use no anchors", path), err)
 	}
-	return layout.WriteFile(path, []byte(text), layout.SharedMode)
+	return []byte(text), nil
 }
 
 func value(keys yaml.MapSlice, key string) any {

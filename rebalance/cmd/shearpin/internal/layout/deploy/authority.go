@@ -96,7 +96,8 @@ func (c Planner) requireTrust(p *Plan, reason string, hosts []layout.Host) {
 
 // requireNodes stops the plan if the cluster has a node that the plan doesn't know, and would lock out.
 func (c Planner) requireNodes(p *Plan) {
-	p.check("Check that the folder has all nodes", onManager("require_nodes", strings.Join(layout.Names(c.Hosts), " ")))
+	p.require("Check that the folder has all nodes", locally("require_nodes", strings.Join(layout.Names(c.Hosts), " ")),
+		"The cluster is not ready. No machine has been changed.")
 }
 
 // replaceCAs installs the files with the CAs. It marks units for a restart, and also etcd, which only reads its CAs when it starts.

@@ -20,7 +20,7 @@ func (c Planner) ChangePlan() *Plan {
 	}
 	c.removeReplaced(p)
 	for _, h := range arriving {
-		p.add("Start the engine and the agent of "+h.Name, withFiles(c.dir, h, "install_files; start shearpin-engine shearpin-agent"))
+		p.add("Start the engine and the agent of "+h.Name, withInherited(h, "install_files; start shearpin-engine shearpin-agent"))
 	}
 	if len(c.StayingManagers()) == 0 {
 		c.moveOnlyManager(p)
@@ -77,6 +77,7 @@ func (c Planner) checks(p *Plan, arriving []layout.Host) {
 		p.requireUp("the managers are about to change", staying...)
 	}
 	p.chooseManager("true", staying)
+	c.chooseDonor(p, arriving)
 	var versions []Command
 	for _, h := range staying {
 		versions = append(versions, on(h, "member_version"))
@@ -84,7 +85,7 @@ func (c Planner) checks(p *Plan, arriving []layout.Host) {
 	for _, h := range arriving {
 		c.checkPackages(p, h)
 		if c.HasEtcd(h) && !c.Change.IntoEtcd { // etcd runs at the minor version of its oldest member, and nothing older can join
-			p.check("Check that the etcd of "+h.Name+" is new enough to join", on(h, "require_etcd $(sort -V)").reading(versions...))
+			p.check("Check that the etcd of "+h.Name+" is new enough to join", on(h, `require_etcd "$(sort -V | head -n 1)"`).reading(versions...))
 		}
 		check := []string{"check_files"}
 		for _, l := range c.Change.Leaving {
@@ -92,7 +93,7 @@ func (c Planner) checks(p *Plan, arriving []layout.Host) {
 				check = append(check, l.Key)
 			}
 		}
-		p.check("Check the configuration of "+h.Name, withFiles(c.dir, h, strings.Join(check, " ")+"; [ -e cluster.yaml ] || check_manager $files"))
+		p.check("Check the configuration of "+h.Name, withInherited(h, strings.Join(check, " ")+`; [ -e cluster.yaml ] || check_manager "$files"`))
 	}
 	for _, h := range c.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
@@ -165,7 +166,7 @@ func (c Planner) moveTimers(p *Plan) {
 	for _, l := range c.retiredManagers() {
 		there := isThere(l)
 		take := on(first, "take_timers").reading(on(l.Host(), "pack_timers"))
-		p.add("Move the backup timer of the old "+l.Name+" to "+first.Name, locally(take.shell()+";", on(l.Host(), "stop $(timers)").shell()),
+		p.add("Move the backup timer of the old "+l.Name+" to "+first.Name, locally(take.shell()+";", on(l.Host(), "for_timers stop").shell()),
 			append(there, Condition{on(l.Host(), "has_timers"), "it has one"})...)
 		asked = append(asked, allTrue(there))
 	}
@@ -179,7 +180,7 @@ func (c Planner) moveTimers(p *Plan) {
 		}
 	}
 	p.add("Enable the backup timer on "+first.Name, on(first, "start shearpin-backup.timer"),
-		append(conditions, Condition{on(first, "had_backups"), "the cluster has had backups, but has no timer left"})...)
+		append(conditions, Condition{locally("says_yes had_backups", first.Address), "the cluster has had backups, but has no timer left"})...)
 }
 
 func (c Planner) backupNotes() (notes []string) {
@@ -216,7 +217,7 @@ func (c Planner) changeEtcd(p *Plan) {
 	if c.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
 		inFile := Condition{on(c.Hosts[0], "! uses_etcd"), "the store is still in a file"}
 		for _, h := range c.ManagerHosts() {
-			p.add("Prepare an empty etcd on "+h.Name, withFiles(c.dir, h, "stop shearpin-etcd; set_aside /var/lib/shearpin-etcd; mv $files/etcd* ."), inFile)
+			p.add("Prepare an empty etcd on "+h.Name, withFiles(c.dir, h, `stop shearpin-etcd; set_aside /var/lib/shearpin-etcd; mv "$files"/etcd* .`), inFile)
 		}
 		for _, h := range c.ManagerHosts() {
 			p.add("Start etcd on "+h.Name, on(h, "start shearpin-etcd"), inFile)

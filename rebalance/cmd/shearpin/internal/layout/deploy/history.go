@@ -65,12 +65,17 @@ func (c Planner) compareUnrecorded(joining, known []layout.Host) string {
 	managers = slices.DeleteFunc(slices.Clone(managers), joins)
 	var urls []string
 	if len(managers) > 1 {
-		urls = layout.Texts(managers, func(h layout.Host) string { return "https://" + h.At(layout.ControlPort) })
+		urls = layout.Texts(managers, func(h layout.Host) string { return `"https://` + h.At(layout.ControlPort) + `"` })
 	}
-	command := fmt.Sprintf(`check_unrecorded "%s" "%s" "%s" %s`, cas, strings.Join(urls, " "), strings.Join(addresses, " "), strings.Join(layout.Names(known), " "))
+	list := fmt.Sprintf(`check_unrecorded "%s" %s`, cas, strings.Join(urls, " "))
+	check := strings.Join(layout.Names(known), " ")
+	if len(addresses) > 0 {
+		check += " --addresses " + strings.Join(addresses, ",")
+	}
 	var text strings.Builder
 	for _, h := range managers { // a rebuilt folder has no files of machines that were down
-		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then %s; fi`, hostFolder(h, c.dir), h.Address, withFiles(c.dir, h, command).shell())
+		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then nodes=$(%s); check_nodes %s; fi`,
+			hostFolder(h, c.dir), h.Address, withFiles(c.dir, h, list).shell(), check)
 	}
 	for _, h := range running {
 		fmt.Fprintf(&text, "; compare_secrets %s %s", h.Name, h.Address)
@@ -83,7 +88,7 @@ func (c Planner) begin(p *Plan) {
 	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(c.Hosts)...)
 	if c.IsUnfinished() && !c.IsRecovering() {
 		for _, l := range c.WithoutSuccessor() {
-			words = append(words, "$(! {", allTrue(isThere(l))+"; } || echo", l.Address+")")
+			words = append(words, `"$(if`, allTrue(isThere(l))+"; then echo", l.Address+`; fi)"`)
 		}
 	}
 	p.add("Record that the change has begun", locally(words...))

@@ -5,9 +5,10 @@ package deploy
 import (
 	"cmp"
 	"context"
-	_ "embed"
+	"embed"
 	"fmt"
 	"io"
+	"io/fs"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -47,6 +48,8 @@ type Operator struct {
 	User string
 	// Program is the path of this program.
 	Program string
+	// Down has the addresses that count as down without being asked.
+	Down []string
 }
 
 // Step is a named command. The plan stops at the first step that fails.
@@ -70,11 +73,14 @@ type Condition struct {
 
 // Command is a line of shell, and the place where it runs.
 type Command struct {
-	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root, and may call the functions of machine.sh.
-	// If On is empty, Run runs on the operator's machine, and may call those of run.sh.
+	// On is the address of a machine, or [anyManager]. There, Run starts in /etc/shearpin as root, and may call the functions in machine/.
+	// If On is empty, Run runs on the operator's machine, and may call those in operator/.
 	On, Run string
 	// Files is a folder on the operator's machine, quoted for the shell. Run finds a temporary copy in $files.
 	Files string
+	// Heir is the name of a host. It is like Files for that host's folder, but the copy has the
+	// settings of the machine that [Planner.chooseDonor] has picked.
+	Heir string
 	// Input has commands whose output is piped into Run, which must fail if that is incomplete. It is not for conditions, [anyManager], or together with Files.
 	Input []Command
 }
@@ -82,12 +88,17 @@ type Command struct {
 // anyManager is the machine that [Plan.chooseManager] has picked.
 const anyManager = "$manager"
 
-var (
-	//go:embed run.sh
-	runFunctions string
-	//go:embed machine.sh
-	machineFunctions string
-)
+//go:embed operator machine
+var scripts embed.FS
+
+// functions joins the files in a folder of scripts, beginning with base.sh.
+func functions(side string) string {
+	names, _ := fs.Glob(scripts, side+"/*.sh") // the pattern is valid
+	return strings.Join(layout.Texts(names, func(name string) string {
+		text, _ := scripts.ReadFile(name) // an embedded file is always readable
+		return string(text)
+	}), "\n")
+}
 
 // String lists the steps and the notes for the operator.
 func (p *Plan) String() string {
@@ -113,8 +124,9 @@ func (p *Plan) String() string {
 func (p *Plan) Script() string {
 	var text strings.Builder
 	user, program := cmp.Or(p.Operator.User, "root"), cmp.Or(p.Operator.Program, "shearpin")
-	fmt.Fprintf(&text, "%s\nuser=%s program=%s\n", runFunctions, advice.Word(user), advice.Word(program))
-	fmt.Fprintf(&text, "\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", machineFunctions)
+	fmt.Fprintf(&text, "%s\nuser=%s program=%s down=%s donor=''\n", functions("operator"),
+		advice.Word(user), advice.Word(program), advice.Word(strings.Join(p.Operator.Down, " ")))
+	fmt.Fprintf(&text, "\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", functions("machine"))
 	for i, s := range p.Steps {
 		fmt.Fprintf(&text, "step %d/%d %s %s; %s\n", i+1, len(p.Steps), advice.Word(s.Name), advice.Word(s.Failure), s.guarded())
 	}
@@ -163,6 +175,8 @@ func allTrue(conditions []Condition) string {
 func (c Command) shell() string {
 	line := c.Run
 	switch {
+	case c.Heir != "":
+		line = fmt.Sprintf("send_inherited %s %s %s", c.Heir, c.On, advice.Word(c.Run))
 	case c.Files != "":
 		line = fmt.Sprintf("send %s %s %s", c.Files, c.On, advice.Word(c.Run))
 	case c.On == anyManager:

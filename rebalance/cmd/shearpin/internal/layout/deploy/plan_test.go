@@ -55,7 +55,7 @@ func TestPlans(t *testing.T) {
 			"switch":  For(c, "cluster").SwitchPlan(named, rest, layout.Names(named)),
 			"drop":    For(c, "cluster").DropPlan(),
 			"secrets": For(c, "cluster").SecretsPlan(),
-			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1"}),
+			"upgrade": rolling(Rolling{Package: "new.deb", Digest: "1", Force: d.HasArg("force"), StoreTooNew: d.HasArg("leaderless")}),
 			"restart": rolling(Rolling{}),
 			"reboot":  rolling(Rolling{Command: "apt-get upgrade", Reboot: true, InPlace: true}),
 		}[d.Cmd])
@@ -73,14 +73,14 @@ func fakePrograms(t *testing.T, scripts map[string]string) {
 
 // echoingSSH is a script for ssh that prints the login and the step's command. before runs for each step.
 func echoingSSH(before string) string {
-	return `echo shearpin-output-follows; eval "set -- $5 $6"
+	return `shift $(($# - 6)); echo shearpin-output-follows; eval "set -- $5 $6"
 		case $5 in *'; hold_lock '*) echo shearpin-is-locked ;; *'; true' | *'; require_lock' | *show_history | *check_unrecorded\ \"*) ;;
 		*) ` + before + `printf '%s\n' "$1 ${5##*; lock; }"; esac`
 }
 
 // fakeMachines replaces ssh. The machine at the address down doesn't answer, and the others print their address and command.
 func fakeMachines(t *testing.T, down string) {
-	fakePrograms(t, map[string]string{"ssh": `[ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }; ` + echoingSSH("")})
+	fakePrograms(t, map[string]string{"ssh": `shift $(($# - 6)); [ $5 != root@` + down + ` ] || { echo timeout >&2; exit 255; }; ` + echoingSSH("")})
 }
 
 func runPlan(t *testing.T, p *Plan) (string, error) {

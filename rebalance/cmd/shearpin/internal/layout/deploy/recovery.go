@@ -67,7 +67,7 @@ func (c Planner) recoverFirst(p *Plan) {
 	}
 	p.add("Give etcd on "+manager.Name+" a new CA", withFiles(c.dir, manager, `replace "" etcd-ca.pem etcd.pem etcd.key`), pending)
 	p.add("Start a new etcd on "+manager.Name+" alone", on(manager,
-		"for name in cluster.yaml etcd.yaml; do shearpin relist --managers $files/$name $name; done; start shearpin-etcd; await_etcd").with(privatePath(c.dir, layout.SoleMember)), pending)
+		"list_members; start shearpin-etcd; await_etcd").with(privatePath(c.dir, layout.SoleMember)), pending)
 	p.add("Recover the store, and fail the lost nodes over", on(manager, c.recoverStore(old)+"; touch", old+"/recovered; sync"), pending)
 	p.add("Start the manager on "+manager.Name, on(manager, "start shearpin; shearpin wait --idle > /dev/null"))
 	p.add("Record that the cluster has a leader again", locally("touch", privatePath(c.dir, layout.SoleMember+"/"+layout.Finished)))

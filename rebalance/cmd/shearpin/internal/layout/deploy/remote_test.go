@@ -118,3 +118,23 @@ func TestTheOperatorsCommandOutlivesItsConnection(t *testing.T) {
 		assert.Equal(t, i+1, runs(), "only a failure that was reported leads to another run")
 	}
 }
+
+func TestARefusedLoginOrHostKeyStopsThePlan(t *testing.T) {
+	long.Only(t)
+	fakePrograms(t, map[string]string{"ssh": `echo "$MESSAGE" >&2; exit 255`})
+	for message, isDown := range map[string]bool{
+		"root@a: Permission denied (publickey).":                                     false,
+		"Host key verification failed.":                                              false,
+		"Received disconnect from a port 22:2: Too many authentication failures":     false,
+		"Connection closed by 10.0.0.1 port 22":                                      false,
+		"ssh: connect to host a port 22: Connection timed out":                       true,
+		"ssh: Could not resolve hostname a: Name or service not known":               true,
+		"kex_exchange_identification: closed\nConnection closed by 10.0.0.1 port 22": true,
+		"stdio forwarding failed\nConnection closed by UNKNOWN port 65535":           true,
+	} {
+		t.Setenv("MESSAGE", message)
+		said, err := runShell(t, "root", "up_or_gone a || true")
+		assert.Equal(t, isDown, err == nil, said)
+		assert.Contains(t, said, message)
+	}
+}

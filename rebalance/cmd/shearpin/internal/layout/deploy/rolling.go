@@ -14,6 +14,10 @@ import (
 type Rolling struct {
 	// Package is the path of a Debian package, and Digest a hash of its contents.
 	Package, Digest string
+	// Force installs a release that may be unable to read the store.
+	Force bool
+	// StoreTooNew means that no manager leads, because the installed release can't read the store.
+	StoreTooNew bool
 	// Command is the operator's command, which runs while the engine is stopped.
 	Command string
 	// Reboot restarts the whole machine. InPlace keeps the node in the map meanwhile.
@@ -31,6 +35,9 @@ type Rolling struct {
 
 // repeatCommand returns the command that repeats the work.
 func (r *Rolling) repeatCommand() string {
+	if r.Force {
+		return layout.CommandLine("upgrade --force", shellPath(r.Package))
+	}
 	if r.Package != "" {
 		return layout.CommandLine("upgrade", shellPath(r.Package))
 	}
@@ -85,7 +92,7 @@ type roller struct {
 func (c Planner) RollingPlan(work Rolling) *Plan {
 	r := &roller{Rolling: work, dir: c.dir}
 	c.claim(&r.Plan, nil, nil)
-	r.Steps[0].Run = "repeat=" + advice.Word(r.repeatCommand()) + "; " + r.Steps[0].Run // for mark in run.sh
+	r.Steps[0].Run = "repeat=" + advice.Word(r.repeatCommand()) + "; " + r.Steps[0].Run // for mark in operator/rolling.sh
 	todo, done := r.remaining(c.Hosts)
 	if len(done) > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(layout.Names(done)), layout.Progress(c.dir)))
@@ -95,9 +102,10 @@ func (c Planner) RollingPlan(work Rolling) *Plan {
 			r.requireUp("every machine has to take its turn", h)
 		}
 	}
-	if r.Package != "" {
+	if r.Package != "" && !r.StoreTooNew {
+		r.checkRelease(c.Hosts[0])
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
-		backup := r.shearpin("store backup " + privatePath(c.dir, "store.$(date +%Y%m%d-%H%M%S).backup"))
+		backup := r.shearpin("store backup " + privatePath(c.dir, "store.\"$(date +%Y%m%d-%H%M%S)\".backup"))
 		r.add("Back up the store", locally(r.wait("--idle")+";", backup+";", r.set(mark)), r.lacks(mark))
 	}
 	for _, h := range todo {
@@ -107,14 +115,18 @@ func (c Planner) RollingPlan(work Rolling) *Plan {
 			r.restart(h)
 		}
 	}
-	r.settle()
+	if !r.Force { // or there may be no leader to wait for
+		r.settle()
+	}
 	r.add("Record that all machines are done", locally("rm -rf", privatePath(c.dir, layout.ProgressFolder)+"; echo All machines are done."))
 	return &r.Plan
 }
 
 func (r *roller) upgrade(h layout.Host) {
 	done := r.mark(h.Name + ".done")
-	r.settle(r.lacks(done))
+	if !r.StoreTooNew {
+		r.settle(r.lacks(done))
+	}
 	install := on(h, "upgrade").reading(locally("cat", shellPath(r.Package)))
 	r.add(h.Name+": install the package, and restart Shearpin", locally(r.forget(h)+";", install.shell()+";", r.set(done)), r.lacks(done))
 }

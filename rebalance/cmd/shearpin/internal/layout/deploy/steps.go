@@ -25,6 +25,13 @@ func withFiles(dir string, h layout.Host, words ...string) Command {
 	return on(h, words...).with(hostFolder(h, dir))
 }
 
+// withInherited is like [withFiles] for a host that joins a running cluster.
+func withInherited(h layout.Host, words ...string) Command {
+	command := on(h, words...)
+	command.Heir = h.Name
+	return command
+}
+
 func (c Command) with(files string) Command {
 	c.Files = files
 	return c
@@ -77,6 +84,32 @@ func (p *Plan) chooseManager(test string, managers []layout.Host) {
 	p.add("Find a manager", locally("choose_manager", advice.Word(test), strings.Join(layout.AddressesOf(managers), " ")))
 }
 
+// chooseDonor picks the machine whose settings the arriving hosts inherit. It prefers a manager that
+// stays, then one that leaves, and then any node.
+func (c Planner) chooseDonor(p *Plan, arriving []layout.Host) {
+	if len(arriving) == 0 {
+		return
+	}
+	var staying, leaving, others []string
+	for _, h := range c.Hosts {
+		switch try := "try_donor " + h.Address + " 'test -e agent.key'"; {
+		case slices.Contains(arriving, h):
+		case c.HasManager(h):
+			staying = append(staying, try)
+		default:
+			others = append(others, try)
+		}
+	}
+	if len(staying) == 0 && c.Change != nil {
+		for _, l := range c.retiredManagers() {
+			leaving = append(leaving, "try_donor "+l.Address+" 'has_key "+l.Key+"'")
+		}
+	}
+	if all := slices.Concat(staying, leaving, others); len(all) > 0 {
+		p.add("Find a machine to inherit the settings from", locally(strings.Join(all, "; ")))
+	}
+}
+
 func (c Planner) checkPackages(p *Plan, h layout.Host) {
 	command := "require_package"
 	if c.HasEtcd(h) {
@@ -111,13 +144,19 @@ func (c Planner) StartPlan(added, renewed []layout.Host) *Plan {
 		p.command = layout.CommandLine("renew")
 	}
 	c.claim(p, added, nil)
+	send := withInherited
+	if slices.Contains(added, c.Hosts[0]) { // a new cluster
+		send = func(h layout.Host, words ...string) Command { return withFiles(c.dir, h, words...) }
+	} else {
+		c.chooseDonor(p, added)
+	}
 	for _, h := range added {
 		c.checkPackages(p, h)
-		command := "check_files; check_manager $files"
+		command := `check_files; check_manager "$files"`
 		if c.HasEtcd(h) {
 			command += "; check_member"
 		}
-		p.check("Check the configuration of "+h.Name, withFiles(c.dir, h, command))
+		p.check("Check the configuration of "+h.Name, send(h, command))
 	}
 	if len(renewed) > 0 {
 		p.Notes = append(p.Notes, "The services load their new certificates without a restart.")
@@ -129,17 +168,16 @@ func (c Planner) StartPlan(added, renewed []layout.Host) *Plan {
 	}
 	c.begin(p)
 	for _, h := range renewed {
-		p.add("Replace the certificates of "+h.Name, withFiles(c.dir, h,
-			`same agent.key || fail "it has other keys than its folder, so the certificates would not fit"; sync $files/*.pem; mv $files/*.pem .`), isUp(h))
+		p.add("Replace the certificates of "+h.Name, withFiles(c.dir, h, "renew_certificates"), isUp(h))
 	}
 	if len(added) > 0 {
-		c.start(p, added)
+		c.start(p, added, send)
 	}
 	c.conclude(p)
 	return p
 }
 
-func (c Planner) start(p *Plan, added []layout.Host) {
+func (c Planner) start(p *Plan, added []layout.Host, send func(layout.Host, ...string) Command) {
 	for _, h := range added {
 		units := "shearpin-engine shearpin-agent"
 		if c.HasEtcd(h) {
@@ -148,7 +186,7 @@ func (c Planner) start(p *Plan, added []layout.Host) {
 		if c.HasManager(h) {
 			units += " shearpin"
 		}
-		p.add("Start "+h.Name, withFiles(c.dir, h, "install_files; start", units))
+		p.add("Start "+h.Name, send(h, "install_files; start", units))
 	}
 	if slices.Contains(added, c.Hosts[0]) {
 		p.chooseManager("true", c.ManagerHosts())

@@ -24,7 +24,7 @@ type tree map[string]entry
 
 type entry struct {
 	mode fs.FileMode
-	// modified decides whether a file replaces the one on a machine.
+	// modified is only kept for operators with release 0.7, whose commands compare the times of files.
 	modified time.Time
 	content  []byte
 }
@@ -95,7 +95,18 @@ func (t tree) pack() ([]byte, error) {
 	return packed.Bytes(), err
 }
 
+// unpack reads an archive whose files are going to be written to a folder.
 func unpack(packed []byte) (tree, error) {
+	t, err := readArchive(packed)
+	for name := range t {
+		if !filepath.IsLocal(name) {
+			return nil, fmt.Errorf("%q is outside the folder", name)
+		}
+	}
+	return t, err
+}
+
+func readArchive(packed []byte) (tree, error) {
 	t := tree{}
 	for archive := tar.NewReader(bytes.NewReader(packed)); ; {
 		header, err := archive.Next()
@@ -107,9 +118,6 @@ func unpack(packed []byte) (tree, error) {
 		content, err := io.ReadAll(archive)
 		if err != nil {
 			return nil, err
-		}
-		if !filepath.IsLocal(header.Name) {
-			return nil, fmt.Errorf("%q is outside the folder", header.Name)
 		}
 		t[path.Clean(header.Name)] = entry{header.FileInfo().Mode(), header.ModTime, content}
 	}

@@ -163,3 +163,15 @@ func writeHost(c *layout.Cluster, dir, privateDir string, h layout.Host) error {
 	}
 	return nil
 }
+
+// ProtectTokens takes the managers' tokens away from other users. A copy of the folder may have lost
+// its modes, and commands refuse a token that everybody can read.
+func ProtectTokens(c *layout.Cluster, dir string) (err error) {
+	for _, h := range c.ManagerHosts() {
+		token := filepath.Join(dir, h.Name, "admin.token")
+		if info, statErr := os.Stat(token); statErr == nil && info.Mode()&0o007 != 0 {
+			err = errors.Join(err, os.Chmod(token, layout.SharedMode))
+		}
+	}
+	return err
+}

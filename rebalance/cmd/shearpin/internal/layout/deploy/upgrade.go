@@ -1,0 +1,27 @@
+package deploy
+
+import (
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+)
+
+// checkRelease stops an upgrade, or rather a downgrade, after which no manager could lead.
+func (r *roller) checkRelease(manager layout.Host) {
+	if r.Force {
+		r.Notes = append(r.Notes, "warning: if this release can't read the store, no manager will lead, and this command won't notice.")
+		return
+	}
+	check := on(manager, "check_release").reading(locally("cat", shellPath(r.Package)))
+	r.require("Check that the package's release can read the store", locally(r.wait("--idle")+";", check.shell()),
+		"This run has changed no machine.")
+}
+
+// StoreTooNewPlan only succeeds if the store's format keeps the managers from leading.
+func (c Planner) StoreTooNewPlan() *Plan {
+	p := &Plan{}
+	tests := layout.Texts(c.ManagerHosts(), func(h layout.Host) string { return on(h, "is_store_too_new").shell() })
+	p.require("Check whether the store's format keeps the managers from leading", locally(strings.Join(tests, " || ")),
+		"No manager's machine confirms that, so the upgrade needs a leader.")
+	return p
+}

@@ -1,0 +1,74 @@
+package folder
+
+import (
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
+	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/configs"
+)
+
+// retiredManagers has the certificates of replaced managers. No setting names this file.
+const retiredManagers = "retired-managers.pem"
+
+// Heir has the files for a host that joins a running cluster: those in its folder, with the settings
+// of a running machine.
+type Heir struct {
+	*configs.Inheritance
+
+	own, donor tree
+}
+
+// Inherit merges a host's folder with an archive of a running machine's configurations. The folder
+// doesn't change.
+func Inherit(c *layout.Cluster, dir, name string, archive []byte) (*Heir, error) {
+	hosts := c.Named([]string{name})
+	if len(hosts) == 0 {
+		return nil, fmt.Errorf("%s has no host %q", dir, name)
+	}
+	all, treeErr := readTree(dir)
+	donor, err := readArchive(archive)
+	if err = errors.Join(treeErr, err); err != nil {
+		return nil, err
+	}
+	h := &Heir{own: tree{}, donor: donor}
+	for file, e := range all {
+		if inner, found := strings.CutPrefix(file, name+"/"); found {
+			h.own[inner] = e
+		}
+	}
+	if h.Inheritance, err = configs.NewInheritance(c, hosts[0], donor["agent.yaml"].content); err != nil {
+		return nil, err
+	}
+	files := []string{"agent.yaml", "cluster.yaml", "etcd.yaml"}
+	if c.IsUnfinished() && !slices.Contains(c.Change.Joining, name) { // a running node only gets a manager
+		files = files[1:]
+	}
+	for _, file := range files {
+		if e, found := h.own[file]; found {
+			if e.content, err = h.Merge(file, donor[file].content, e.content); err != nil {
+				return nil, err
+			}
+			h.own[file] = e
+		}
+	}
+	if e, found := donor[retiredManagers]; found && c.HasManager(hosts[0]) {
+		h.own[retiredManagers] = e
+	}
+	return h, nil
+}
+
+// Pack returns all files as an archive. The one that was given to [Inherit] must have h.Files.
+func (h *Heir) Pack() ([]byte, error) {
+	for source, target := range h.Files {
+		e, found := h.donor[path.Clean(source)]
+		if !found || !e.mode.IsRegular() {
+			return nil, fmt.Errorf("the settings to inherit name the file %q, which their machine lacks", source)
+		}
+		h.own[target] = e
+	}
+	return h.own.pack()
+}
