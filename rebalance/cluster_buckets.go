@@ -38,6 +38,9 @@ func (c *Cluster) CreateBucket(ctx context.Context, config BucketConfig) error {
 // EditBucket changes the settings of a bucket while it is in use, even during a rebalance. The next rebalance builds missing replicas and deletes
 // surplus ones; until then [MapSummary].Short counts the vbuckets that lack replicas. A lower quota takes effect as soon as the node has freed the
 // memory. EditBucket fails with an error that wraps store.ErrNotFound if there is no such bucket.
+//
+// Setting or lowering the maximum TTL of a bucket with documents needs [cluster.BucketEdit.Confirm],
+// or the error wraps [ErrExpiryNotConfirmed].
 func (c *Cluster) EditBucket(ctx context.Context, bucket string, edit BucketEdit) (BucketChange, error) {
 	return ask(ctx, c, func(ctx context.Context) (BucketChange, error) {
 		return c.control.EditBucket(ctx, bucket, deep.Copy(edit))

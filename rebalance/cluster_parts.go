@@ -179,9 +179,9 @@ func (c *Cluster) newNodes(documents *store.Buckets) *nodes.Nodes {
 	return nodes.New(nodes.Options{
 		System: c.system, Members: c.members, Buckets: documents, Store: c.store, Name: c.config.Name, Router: c.router, Leadership: c.leadership,
 		Health: c.health, DialLiveness: c.commands.DialLiveness, HangUp: c.commands.Directly.Forget, ListLocks: new(enginecmd.KeyedLock), Limits: c.limits, Log: c.log,
-		BeforeClients: c.users.BeforeClients,
-		NodeList:      func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
-		Refused:       func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
+		BeforeClients: c.users.BeforeClients, Standbys: c.standbys,
+		NodeList: func(ctx context.Context) ([]byte, error) { return c.publisher.Config(ctx, publish.NodeList) },
+		Refused:  func(bucket, node string, asked time.Time) { c.janitor.Repairer.Refused(bucket, node, asked) },
 		Emptied: func(ctx context.Context, doc store.BucketDoc, node string) error {
 			return c.janitor.Repairer.Emptied(ctx, doc, node)
 		},
@@ -250,7 +250,7 @@ func (c *Cluster) newCompactor(documents *store.Buckets) *compaction.Compactor {
 			now := c.settings.Load().Compaction
 			return now.Disabled || c.maintenance.On(), now.Threshold, now.PerNode
 		},
-		Settings: c.nodes.Creator.Compaction, FreeDisk: c.health.FreeDisk,
+		Settings: c.nodes.Creator.Compaction, TombstoneAge: c.nodes.Creator.TombstoneAge, FreeDisk: c.health.FreeDisk,
 		Compacted: func(r compaction.Result) {
 			c.events.Publish(FilesCompacted{
 				Bucket: r.Bucket, Node: r.Node, Files: r.Files, Failed: r.Failed, Before: r.Before, After: r.After, At: time.Now(),

@@ -45,6 +45,14 @@ func (c *Cluster) watchOwnWork(ctx context.Context) {
 	}
 }
 
+// standbys lists the managers that wait to lead. There are none unless the store is shared.
+func (c *Cluster) standbys(ctx context.Context) ([]store.Standby, error) {
+	if shared, ok := c.store.Unwrap().(store.Shared); ok {
+		return shared.Standbys(ctx)
+	}
+	return nil, nil
+}
+
 // checkStandbys refuses a new bucket after which a standby's release could no longer open the store.
 func (c *Cluster) checkStandbys(ctx context.Context, bucket BucketConfig) error {
 	needs := bucket.Backend

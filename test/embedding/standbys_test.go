@@ -81,3 +81,20 @@ func TestABucketThatWouldLockAStandbyOutIsRefused(t *testing.T) {
 		assert.NoError(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2}))
 	})
 }
+
+func TestSettingsThatWouldLockAStandbyOutAreRefused(t *testing.T) {
+	onSite(t, true, func(t *testing.T, s *site) {
+		shared := s.shareStore(store.Standby{Name: "old", BucketKinds: true})
+		c, limited := s.cluster("n0", "n1"), rebalance.BucketSettings{MaxTTL: "1h"}
+		const refusal = "until Shearpin is upgraded on the standby old"
+		require.ErrorContains(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "a", VBuckets: 2, BucketSettings: limited}), refusal)
+		require.NoError(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "a", VBuckets: 2}))
+		_, err := c.EditBucket(s.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
+		require.ErrorContains(t, err, refusal)
+
+		shared.standby.Store(&store.Standby{Name: "new", BucketKinds: true, BucketSettings: true})
+		change, err := c.EditBucket(s.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
+		require.NoError(t, err)
+		assert.Zero(t, change, "both agents have made the change")
+	})
+}

@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/serve"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -23,7 +24,7 @@ import (
 type bucketsCommand struct {
 	List   bucketsListCommand   `cmd:"" default:"withargs" help:"Show the buckets and where their copies are."`
 	Create bucketsCreateCommand `cmd:"" help:"Create a bucket."`
-	Edit   bucketsEditCommand   `cmd:"" help:"Change the replicas, memory quota or compaction of a bucket that is in use."`
+	Edit   bucketsEditCommand   `cmd:"" help:"Change the settings of a bucket that is in use."`
 	Flush  bucketsFlushCommand  `cmd:"" help:"Delete all documents in a bucket. Asks for confirmation."`
 	Delete bucketsDeleteCommand `cmd:"" help:"Delete a bucket with all its documents. Asks for confirmation."`
 	Adopt  bucketsAdoptCommand  `cmd:"" help:"Recover a bucket's newest map from the nodes, if the manager's store is out of date or lost."`
@@ -66,6 +67,17 @@ type bucketsCreateCommand struct {
 	Kind     rebalance.BucketKind `placeholder:"KIND" help:"persistent (default), or ephemeral: only in memory, so a restart empties a node's copies. Cannot be changed later."`
 	Eviction rebalance.Eviction   `placeholder:"POLICY" help:"${eviction}"`
 	Copy     rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build copies: dcp (default) streams documents; files copies data files, and needs full_eviction."`
+	Backend  string               `placeholder:"NAME" help:"Use the storage back end magma, which is untested. Cannot be changed later."`
+
+	bucketSettingFlags
+}
+
+// bucketSettingFlags are the flags for [rebalance.BucketSettings].
+type bucketSettingFlags struct {
+	MaxTTL             string `name:"max-ttl" placeholder:"TIME" help:"Longest life of a document, such as 90m or 30d, or none (default)."`
+	MinDurability      string `placeholder:"LEVEL" help:"Make all writes durable: majority, majority_and_persist_active, persist_to_majority, or none (default)."`
+	TombstoneAge       string `placeholder:"TIME" help:"How long deletions are remembered, or default: 3d, and up to 1d if ephemeral."`
+	ConflictResolution string `placeholder:"RULE" help:"seqno (default) or lww. Cannot be changed once it is stored."`
 }
 
 func (c *bucketsCreateCommand) validate() error {
@@ -83,10 +95,7 @@ func (c *bucketsCreateCommand) validate() error {
 }
 
 func (c *bucketsCreateCommand) run(s streams) int {
-	bucket := client.Bucket{
-		Name: c.Name, VBuckets: c.VBuckets, Replicas: &c.Replicas, QuotaBytes: int64(c.Quota), Directory: c.Directory, Eviction: c.Eviction, Copy: c.Copy,
-		Kind: c.Kind,
-	}
+	bucket := settings.Merge(client.Bucket{Name: c.Name}, c)
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (client.NewBucket, error) {
 		return api.CreateBucket(ctx, bucket)
 	}, func(screen *console.Console, made client.NewBucket) {
@@ -104,7 +113,11 @@ type bucketsEditCommand struct {
 	Quota      *config.Quota     `placeholder:"SIZE" help:"Memory quota per node, such as 512MiB or 2GiB."`
 	Compaction *compactionChoice `placeholder:"PERCENT" help:"Compact a file when this percentage of it is unused; off for never, or default for the cluster's setting."`
 
-	Copy *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams documents; files copies data files, and needs full_eviction."`
+	Copy     *rebalance.CopyMethod `placeholder:"METHOD" help:"How rebalances build new copies: dcp streams documents; files copies data files, and needs full_eviction."`
+	Eviction rebalance.Eviction    `placeholder:"POLICY" help:"Choose between the eviction policies of engines that disagree."`
+
+	bucketSettingFlags
+	confirmation
 }
 
 // compactionChoice is a flag for a bucket's own compaction.
@@ -127,10 +140,7 @@ func (c *compactionChoice) UnmarshalText(text []byte) error {
 }
 
 func (c *bucketsEditCommand) edit() (edit rebalance.BucketEdit) {
-	edit.Replicas, edit.Copy = c.Replicas, c.Copy
-	if c.Quota != nil {
-		edit.QuotaBytes = new(int64(*c.Quota))
-	}
+	edit = settings.Merge(edit, c)
 	if c.Compaction != nil {
 		edit.Compaction = &c.Compaction.BucketCompaction
 	}
@@ -139,14 +149,20 @@ func (c *bucketsEditCommand) edit() (edit rebalance.BucketEdit) {
 
 func (c *bucketsEditCommand) validate() error {
 	if c.edit() == (rebalance.BucketEdit{}) {
-		return errors.New("nothing to change: use --replicas, --quota, --compaction or --copy")
+		return errors.New("nothing to change: use --replicas, --quota, --compaction or --copy, or another setting from --help")
 	}
 	return c.managerFlags.validate()
 }
 
 func (c *bucketsEditCommand) run(s streams) int {
-	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (rebalance.BucketChange, error) {
-		return api.EditBucket(ctx, c.Name, c.edit())
+	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (change rebalance.BucketChange, err error) {
+		edit := c.edit()
+		err = c.confirmation.ask(ctx, c.Name, c.JSON, s, func(confirmed bool) (err error) {
+			edit.Confirm = confirmed && edit.MaxTTL != "" // a manager before 0.8 refuses the field
+			change, err = api.EditBucket(ctx, c.Name, edit)
+			return err
+		})
+		return change, err
 	}, func(screen *console.Console, change rebalance.BucketChange) {
 		screen.Step(fmt.Sprintf("changed %s: %s", c.Name, c.edit()))
 		if c.Replicas != nil {
@@ -250,7 +266,7 @@ func (c *bucketsAdoptCommand) show(screen *console.Console, b rebalance.BucketSt
 		b.Map.Lost += b.Map.Nodes[node].Active
 	}
 	screen.Buckets(rebalance.Status{Buckets: []rebalance.BucketStatus{b}})
-	screen.Step("the settings for compaction and copying come from the store, and so does the quota if all engines had restarted; check them")
+	screen.Step("the settings for compaction and copying come from the store, and so do the others if all engines had restarted; check them")
 }
 
 // standalone adopts the bucket into the store of --config.

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"maps"
 	"os"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
@@ -166,6 +168,27 @@ func TestRecoveryIsAdvisedIfTheEnginesUseAnotherDirectory(t *testing.T) {
 	d.restartAll()
 	assert.Equal(t, []string{"actual/orders"}, d.stat("orders", "config", "ep_dbname"))
 	d.requireDocuments("orders", want)
+}
+
+func TestRecoveryOfAnOldStoreLeavesDisputedSettingsToTheOperator(t *testing.T) {
+	d := inDrill(t, 2, "--max-ttl 1m")
+	d.run("store backup %s", d.path("old"))
+	d.run("buckets edit orders --max-ttl 1h --tombstone-age 1d")
+	d.healthy()
+	d.restoreStore(d.path("old"))
+	seconds := 0
+	d.onNodes("orders", func(node *kv.Client) {
+		seconds += 3600
+		require.NoError(t, node.SetParam(t.Context(), "max_ttl", strconv.Itoa(seconds)))
+	})
+	d.startManager()
+	d.run("buckets adopt orders")
+	require.Eventually(t, func() bool {
+		return strings.Contains(fmt.Sprint(d.buckets()["orders"].Problems), "max_ttl is 1h on n0, but 2h on n1")
+	}, within/4, slow)
+	d.follow(d.run("status"), advice.ChooseSetting("orders", "max_ttl", "1h"))
+	d.healthy()
+	d.requireParameters("orders", map[string]string{"max_ttl": "3600", "persistent_metadata_purge_age": "86400"})
 }
 
 func TestRecoveryKeepsExpiriesThatAreOlderThanTheMaxTTL(t *testing.T) {

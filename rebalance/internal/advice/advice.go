@@ -325,6 +325,11 @@ func SettingDiffers(kind, name, key, configured string) Advice {
 	return Advice{"Edit the configuration to match the cluster, or apply the configured value", command(kind+" edit", name, flag, configured)}
 }
 
+// ChooseSetting is for a setting of a bucket that can't be learned from the engines.
+func ChooseSetting(bucket, key, example string) Advice {
+	return Advice{"Choose the value before an engine restarts, for example", SettingDiffers("buckets", bucket, key, example).Command}
+}
+
 // FailedOver is for a node that was failed over, and is running again or being added again.
 func FailedOver(node string) Advice {
 	return Advice{"Bring " + node + " back, then rebalance", command("add-back", node)}

@@ -76,13 +76,17 @@ type destination struct {
 	// limit is the collection's maxTTL, and shortened counts the documents that exceed it. postponed is the maxTTL that it gets at the end.
 	limit, postponed int64
 	shortened        atomic.Int64
+	// hasOwnLimit means that the bucket's maximum TTL doesn't apply, even if limit is 0.
+	hasOwnLimit bool
 }
 
 // prepareCollections makes the collections ready for the documents, and returns those that it has created.
 func (r *restoration) prepareCollections(ctx context.Context) (created []string, err error) {
-	exceeded, err := r.source.exceeded(ctx)
-	if err != nil {
-		return nil, err
+	var exceeded map[uint32]int64
+	if r.maxTTL == 0 { // otherwise a collection without its limit would get the bucket's, which may be lower
+		if exceeded, err = r.source.exceeded(ctx); err != nil {
+			return nil, err
+		}
 	}
 	unlimited := map[uint32]int64{}
 	for id := range exceeded {
@@ -181,7 +185,9 @@ func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 		}
 		id, found := ids[to.name]
 		if to.id = id; found {
-			to.limit = limits[id]
+			to.limit, to.hasOwnLimit = limits[id]
+		} else if to.planned && r.maxTTL != 0 {
+			to.limit, to.hasOwnLimit = r.source.limits[old]
 		} else if to.refused == nil && !to.planned {
 			missing = append(missing, old)
 		}

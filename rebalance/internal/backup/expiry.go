@@ -19,7 +19,7 @@ import (
 // exceeded returns those of the backup's limits that a selected change exceeds, by the id of the collection.
 func (s *source) exceeded(ctx context.Context) (map[uint32]int64, error) {
 	open, found, now := maps.Clone(s.limits), map[uint32]int64{}, time.Now()
-	maps.DeleteFunc(open, func(id uint32, _ int64) bool { return s.selected[id] == "" })
+	maps.DeleteFunc(open, func(id uint32, limit int64) bool { return s.selected[id] == "" || limit == 0 })
 	var reader changeReader
 	for _, v := range s.vbuckets {
 		if len(open) == 0 {
@@ -127,8 +127,18 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 	return nil
 }
 
-// reportShortened warns of the documents whose expiry a collection has shortened.
+// warnOfBucketLimit warns of documents that exceed the bucket's own maximum TTL. That limit is not
+// postponed: it belongs to the manager, and setting it on a bucket with documents needs consent.
+func (s *source) warnOfBucketLimit(documents, seconds int64) {
+	if documents > 0 {
+		s.warnf("%d documents expire earlier than in the backup, because the bucket has a max_ttl of %d seconds; "+
+			"to keep their expiry, remove that limit and restore the bucket's folder with --overwrite", documents, seconds)
+	}
+}
+
+// reportShortened warns of the documents whose expiry a collection or the bucket has shortened.
 func (r *restoration) reportShortened() {
+	r.source.warnOfBucketLimit(r.shortened.Load(), r.maxTTL)
 	for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 		if to := r.collections[old]; to.shortened.Load() > 0 {
 			r.source.warnf("%d documents in %s expire earlier than in the backup, because the collection has a maxTTL of %d seconds; "+

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -83,6 +84,9 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if r.source = s; (policy.Overwrite || policy.Delete) && s.index.Bucket != b.name {
 		s.warnf("the backup is of the bucket %q, but replaces or deletes documents in %q", s.index.Bucket, b.name)
 	}
+	if err := r.readSettings(ctx); err != nil {
+		return done, err
+	}
 	if done.Collections, err = r.prepareCollections(ctx); err != nil {
 		return done, err
 	}
@@ -151,6 +155,11 @@ type restoration struct {
 	collections map[uint32]*destination
 	counts      tally
 	tooBig      atomic.Pointer[[]byte]
+	// diskless, lww and maxTTL, in seconds, are the bucket's settings. shortened counts the documents
+	// that exceed maxTTL.
+	diskless, lww bool
+	maxTTL        int64
+	shortened     atomic.Int64
 
 	mu sync.Mutex
 	// receipts has the vbuckets that requests were sent to.
@@ -176,7 +185,7 @@ func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes w
 			r.counts[result].Add(1)
 			return context.Cause(ctx)
 		}
-		w := &write{change: c, step: step, vb: vb}
+		w := &write{change: c, step: step, vb: vb, lww: r.lww}
 		w.key, w.value = append(mcbp.AppendCollectionID(make([]byte, 0, 5+len(c.key)), r.collections[c.collection].id), c.key...), bytes.Clone(c.value)
 		batch, size = append(batch, w), size+len(w.key)+len(w.value)
 		if len(batch) < batchWrites && size < batchBytes {
@@ -260,6 +269,8 @@ func (r *restoration) note(w *write, result outcome, err error) error {
 	r.counts[result].Add(1)
 	if to := r.collections[w.collection]; result == restored && w.exceeds(to.limit, time.Now()) {
 		to.shortened.Add(1)
+	} else if result == restored && !to.hasOwnLimit && w.exceeds(r.maxTTL, time.Now()) {
+		r.shortened.Add(1)
 	}
 	if err == nil && result != tooBig {
 		return nil
@@ -304,14 +315,11 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 		defer task.End()
 		report = task.Set
 	}
-	diskless, err := r.diskless(ctx, open[0].vb)
-	if err == nil {
-		err = r.bucket.retry(ctx, len(open), func(ctx context.Context, m *route.Map) (_ int, err error) {
-			open, err = r.observe(ctx, m, open, diskless)
-			report(len(r.receipts) - len(open))
-			return len(open), err
-		})
-	}
+	err := r.bucket.retry(ctx, len(open), func(ctx context.Context, m *route.Map) (_ int, err error) {
+		open, err = r.observe(ctx, m, open)
+		report(len(r.receipts) - len(open))
+		return len(open), err
+	})
 	if err != nil {
 		return fmt.Errorf("waiting for replicas and disks: %w", err)
 	}
@@ -319,7 +327,7 @@ func (r *restoration) confirm(ctx context.Context, progress Progress) error {
 }
 
 // observe asks all copies of some vbuckets once. It returns the vbuckets that have a copy which isn't ready, and one of the reasons.
-func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt, diskless bool) (_ []*receipt, reason error) {
+func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt) (_ []*receipt, reason error) {
 	behind := map[*receipt]bool{}
 	for position := range maxChain {
 		asked := slices.DeleteFunc(slices.Clone(open), func(v *receipt) bool { return behind[v] || position > 0 && !m.Has(v.vb, position) })
@@ -331,7 +339,7 @@ func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt
 		for at, v := range asked {
 			err := silent
 			if answers[at] != nil {
-				err = v.observed(answers[at], position == 0, diskless)
+				err = v.observed(answers[at], position == 0, r.diskless)
 			}
 			if errors.As(err, new(permanent)) {
 				return open, err
@@ -342,16 +350,25 @@ func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt
 	return slices.DeleteFunc(open, func(v *receipt) bool { return !behind[v] }), reason
 }
 
-// diskless asks the active of a vbucket whether the bucket is ephemeral.
-func (r *restoration) diskless(ctx context.Context, vb uint16) (ephemeral bool, err error) {
-	err = r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
-		addr, ok := m.Active(vb)
-		if !ok {
-			return 1, fmt.Errorf("vbucket %d has no active", vb)
+// readSettings asks the first node that answers for the settings that a restore depends on.
+func (r *restoration) readSettings(ctx context.Context) error {
+	stats := map[string]string{}
+	err := r.bucket.retry(ctx, 1, func(ctx context.Context, m *route.Map) (int, error) {
+		err := errors.New("no vbucket has an active")
+		for _, addr := range actives(m) {
+			err = r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+				return node.Stats(ctx, "config", func(key, value string) { stats[key] = value })
+			})
+			if err == nil {
+				break
+			}
 		}
-		return 1, r.bucket.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
-			return node.Stats(ctx, "config", func(key, value string) { ephemeral = ephemeral || key == "ep_bucket_type" && value == "ephemeral" })
-		})
+		return 1, err
 	})
-	return ephemeral, err
+	r.diskless, r.lww = stats["ep_bucket_type"] == "ephemeral", stats["ep_conflict_resolution_type"] == "lww"
+	r.maxTTL, _ = strconv.ParseInt(stats["ep_max_ttl"], 10, 64) // 0 if it isn't reported
+	if planned := r.policy.PlannedMaxTTL; planned != nil {
+		r.maxTTL = int64(*planned / time.Second)
+	}
+	return err
 }

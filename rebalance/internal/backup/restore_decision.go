@@ -71,6 +71,8 @@ type Policy struct {
 	Delete bool
 	// DryRun only counts, and changes nothing.
 	DryRun bool
+	// PlannedMaxTTL is for a dry run: the bucket's maximum TTL will be changed to this first.
+	PlannedMaxTTL *time.Duration
 	// VBuckets limits the restore to these vbuckets of the bucket, unless it is empty.
 	VBuckets []uint16
 	// BeforeLoss takes each of the VBuckets from the last backup before it was recreated empty, instead of the backup that the [Source] names.
@@ -127,6 +129,9 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 // A tombstone takes the same steps with DEL_WITH_META, at first with metadata that lose against any version.
 type write struct {
 	change
+
+	// lww means that the bucket resolves conflicts by time.
+	lww  bool
 	vb   uint16
 	step mcbp.Opcode
 	// replaces is the CAS of the version to replace, or 0. present means that this version is a document.
@@ -148,6 +153,8 @@ var steps = []mcbp.Opcode{opAddWithMeta, opDelWithMeta, mcbp.OpGetMeta, opSetWit
 const (
 	// newCASWithoutResolution are the options of SET_WITH_META.
 	newCASWithoutResolution = 0x0c
+	// forceAccept is the option that lww buckets need unless they choose the CAS. Others refuse it.
+	forceAccept = 0x02
 	// casOffset makes the CAS differ from the old one where the engine can't be asked for a new one, so that clients that still hold the old one
 	// fail. It adds half the range of the CAS's logical counter, which is about 33 µs.
 	casOffset = 1 << 15
@@ -167,6 +174,8 @@ func (w *write) request() mcbp.Packet {
 	x = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(x, rev), cas)
 	if w.step == opSetWithMeta || w.replaces != 0 {
 		x, p.CAS = binary.BigEndian.AppendUint32(x, newCASWithoutResolution), w.replaces
+	} else if w.lww {
+		x = binary.BigEndian.AppendUint32(x, forceAccept)
 	}
 	p.Extras, p.Value, p.Datatype = x, w.value, w.datatype
 	return p

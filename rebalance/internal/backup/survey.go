@@ -93,15 +93,15 @@ type Contents struct {
 	KeyBytes, ValueBytes int64
 }
 
-// Measure reads a backup. It needs no bucket.
-func Measure(ctx context.Context, from Source, progress Progress) (Contents, error) {
+// Measure reads a backup. It needs no bucket; maxTTL is the limit that the bucket will have.
+func Measure(ctx context.Context, from Source, maxTTL time.Duration, progress Progress) (Contents, error) {
 	s, err := from.open(ctx, progress)
 	if err != nil {
 		return Contents{}, err
 	}
 	var counts tally
-	var keys, values atomic.Int64
-	now := time.Now()
+	var keys, values, shortened, shortenedByOwn atomic.Int64
+	now, limit := time.Now(), int64(maxTTL/time.Second)
 	err = inParallel(ctx, progress, "counting documents", s.vbuckets, func() func(context.Context, sourceVBucket) error {
 		reader := new(changeReader)
 		return func(ctx context.Context, v sourceVBucket) error {
@@ -114,6 +114,11 @@ func Measure(ctx context.Context, from Source, progress Progress) (Contents, err
 					result = Policy{}.outcomeOf(c, false)
 					keys.Add(int64(len(c.key)))
 					values.Add(int64(len(c.value)))
+					if own, hasOwn := s.limits[c.collection]; !hasOwn && c.exceeds(limit, now) {
+						shortened.Add(1)
+					} else if limit != 0 && c.exceeds(own, now) {
+						shortenedByOwn.Add(1)
+					}
 				}
 				counts[result].Add(1)
 				return context.Cause(ctx)
@@ -124,6 +129,10 @@ func Measure(ctx context.Context, from Source, progress Progress) (Contents, err
 		return Contents{}, err
 	}
 	s.suggestEarlier(ctx, func(change) bool { return true }, counts.foundAny())
+	s.warnOfBucketLimit(shortened.Load(), limit)
+	if n := shortenedByOwn.Load(); n > 0 {
+		s.warnf("%d documents expire earlier than in the backup, because of their collection's maxTTL", n)
+	}
 	done := counts.result(s, true)
 	done.Collections = slices.DeleteFunc(slices.Sorted(maps.Values(s.selected)), func(name string) bool { return name == "_default._default" })
 	return Contents{done, keys.Load(), values.Load()}, nil

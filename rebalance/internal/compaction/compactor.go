@@ -41,6 +41,8 @@ type Options struct {
 	Default func() (disabled bool, threshold, perNode int)
 	// Settings returns a bucket's own settings: whether compaction is disabled, and the threshold, 0 for the default.
 	Settings func(ctx context.Context, bucket string) (disabled bool, threshold int)
+	// TombstoneAge returns how long a bucket keeps tombstones. Copies that were offline for longer are rebuilt.
+	TombstoneAge func(ctx context.Context, bucket string) (time.Duration, error)
 	// FreeDisk returns the free space for the files of a bucket on a node, or nil if it is unknown.
 	FreeDisk func(node, bucket string) *uint64
 	// Compacted is called when all compactions of a bucket on a node are done.
@@ -253,8 +255,13 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.skipped, e.err = true, err
 		return e
 	}
+	age, err := p.TombstoneAge(ctx, f.Bucket)
+	if err != nil {
+		e.skipped, e.err = true, err
+		return e
+	}
 	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.place, "ep_io_compaction_"), func(ctx context.Context) error {
-		is, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, time.Now())})
+		is, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, age, time.Now())})
 		e.before, e.after = is.Before, is.After
 		return err
 	})

@@ -54,8 +54,9 @@ func withEngine(t *testing.T, e *slowEngine, test func(t *testing.T, p *process)
 		e.began = time.Now()
 		test(t, newProcess(New(Options{
 			Buckets: buckets, Send: e.send, Limit: 10 * time.Second, Log: slog.New(slog.DiscardHandler),
-			Default:  func() (bool, int, int) { return false, 30, 1 },
-			Settings: func(context.Context, string) (bool, int) { return false, 0 },
+			Default:      func() (bool, int, int) { return false, 30, 1 },
+			Settings:     func(context.Context, string) (bool, int) { return false, 0 },
+			TombstoneAge: func(context.Context, string) (time.Duration, error) { return time.Hour, nil },
 		})))
 	})
 }

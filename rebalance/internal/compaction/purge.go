@@ -8,14 +8,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// deletionsKept is how long nodes keep tombstones. Copies that were offline for longer are rebuilt.
-const deletionsKept = 3 * 24 * time.Hour
+// longestRebalance is how long a target holds the purge back. An interrupted rebalance may leave it for ever.
+const longestRebalance = 3 * 24 * time.Hour
 
 // purgeNothing is a time before all tombstones. It can't be 0, for which an engine uses its own default.
 var purgeNothing = time.Unix(1, 0)
 
 // A stream that resumes below a purged tombstone rolls back to zero, and a copy that is being built resumes among the oldest changes. So nothing is
-// purged during a rebalance, and after a rebalance or failover the purge doesn't advance for deletionsKept.
+// purged during a rebalance, and after a rebalance or failover the purge doesn't advance for as long as tombstones last.
 
 // purges has the last change of each bucket's map, by name. A manager doesn't know what happened before its start, so that counts as a change. The
 // map is never modified, so that goroutines can share it.
@@ -40,14 +40,17 @@ func (p purges) after(docs []store.BucketDoc, now time.Time) purges {
 	return next
 }
 
-// before returns the time before which a bucket's tombstones may be purged.
-func (p purges) before(doc store.BucketDoc, now time.Time) time.Time {
+// before returns the time before which a bucket's tombstones may be purged. age is how long they last.
+func (p purges) before(doc store.BucketDoc, age time.Duration, now time.Time) time.Time {
 	changed := p.after([]store.BucketDoc{doc}, now)[doc.Name].at
 	switch {
-	case now.Sub(changed) >= deletionsKept: // even with a target, which an interrupted rebalance may leave for ever
-		return now.Add(-deletionsKept)
-	case doc.Target != nil:
+	case doc.Target != nil && now.Sub(changed) < max(age, longestRebalance):
 		return purgeNothing
+	case now.Sub(changed) < age:
+		now = changed
 	}
-	return changed.Add(-deletionsKept)
+	if before := now.Add(-age); before.After(purgeNothing) { // engines would read a time before 1970 as the far future
+		return before
+	}
+	return purgeNothing
 }

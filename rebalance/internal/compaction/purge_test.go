@@ -33,9 +33,22 @@ func TestThePurgeIsHeldBackDuringAndAfterAChangeOfTheMap(t *testing.T) {
 		{"after the rebalance", 22, both, nil, day(17)},
 	} {
 		doc := store.BucketDoc{Name: "orders", Map: step.is, Target: step.becomes}
-		assert.Equal(t, step.before, p.before(doc, day(step.day)), "%s, before the next check", step.what)
+		assert.Equal(t, step.before, p.before(doc, 72*time.Hour, day(step.day)), "%s, before the next check", step.what)
 		p = p.after([]store.BucketDoc{doc}, day(step.day))
-		assert.Equal(t, step.before, p.before(doc, day(step.day)), step.what)
+		assert.Equal(t, step.before, p.before(doc, 72*time.Hour, day(step.day)), step.what)
 	}
 	assert.Empty(t, p.after(nil, day(23)), "the bucket is deleted")
+}
+
+func TestThePurgeFollowsTheBucketsTombstoneAge(t *testing.T) {
+	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
+	later, doc := start.Add(5*time.Hour), store.BucketDoc{Name: "orders", Map: vbmap.Map{{"n0"}}}
+	p := purges{}.after([]store.BucketDoc{doc}, start)
+	assert.Equal(t, later.Add(-time.Hour), p.before(doc, time.Hour, later))
+	assert.Equal(t, start.Add(-240*time.Hour), p.before(doc, 240*time.Hour, later))
+	assert.Equal(t, purgeNothing, p.before(doc, 65*365*24*time.Hour, later))
+
+	doc.Target = vbmap.Map{{"n1"}}
+	p = p.after([]store.BucketDoc{doc}, start)
+	assert.Equal(t, purgeNothing, p.before(doc, time.Hour, later), "a rebalance may outlast the tombstones")
 }

@@ -148,11 +148,11 @@ func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) 
 		add(n, ": %d vbuckets have too few replicas: %s need %s, and there are %d", n, count(b.Replicas, "replica"), count(b.Replicas+1, "active node"), nodes)
 	}
 	if n := b.Map.NotDurable; n > 0 {
-		add(n, ": %s cannot accept durable writes, because too few copies are up", count(n, "vbucket"))
+		add(n, ": %s cannot accept %s, because too few copies are up", count(n, "vbucket"), DurableWrites(b))
 	}
 	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
 		n := b.Map.AwaitingDisk[node]
-		add(n, ": %s cannot accept durable writes until %s has written its replicas to disk", count(n, "vbucket"), node)
+		add(n, ": %s cannot accept %s until %s has written its replicas to disk", count(n, "vbucket"), DurableWrites(b), node)
 	}
 	if n := b.Map.OutOfSync; n > 0 {
 		add(n, ": %s with a replica that is not in sync; a failover may be refused", count(n, "vbucket"))
@@ -213,4 +213,12 @@ func unbalanced(s cluster.Status) []cluster.Unmet {
 		}
 	}
 	return unmet
+}
+
+// DurableWrites names the writes to a bucket that need a majority of the copies.
+func DurableWrites(b cluster.BucketStatus) string {
+	if b.HasMinDurability() {
+		return "any writes (the bucket has a minimum durability)"
+	}
+	return "durable writes"
 }

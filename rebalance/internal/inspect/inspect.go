@@ -66,7 +66,7 @@ type Parts struct {
 	// AgentAnswers reports whether the agent of other answers at the address of node's agent.
 	AgentAnswers func(other, node string) bool
 	UsersBehind  func() map[string]string
-	// Differences names the engines that have a bucket in another directory, or of another kind, than its settings say.
+	// Differences names the engines that run a bucket with other settings than the store has.
 	Differences func(config cluster.BucketConfig, servers []string) []string
 	// Erasures are the flushes and deletions that some nodes have yet to carry out.
 	Erasures func() []store.Erasure

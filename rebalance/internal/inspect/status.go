@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -124,13 +123,13 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 	for i, doc := range docs {
 		bucket, is := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
 		if stored, err := in.BucketConfig(ctx, doc.Name); err == nil {
-			bucket.QuotaBytes, bucket.Directory, bucket.Compaction = stored.QuotaBytes, stored.Directory, stored.Compaction
-			bucket.Eviction, bucket.Copy = settings.Eviction(stored.BucketConfig), cmp.Or(stored.Copy, cluster.CopyDCP)
-			bucket.Kind, bucket.Backend = cmp.Or(stored.Kind, cluster.Persistent), stored.Backend
+			stored.VBuckets, stored.Replicas = doc.VBuckets, doc.Replicas
+			bucket = settings.Merge(bucket, settings.WithDefaults(stored.BucketConfig))
+			bucket.BucketSettings, bucket.Compaction = stored.BucketSettings, stored.Compaction // empty until they are learned
 			bucket.Problems = append(bucket.Problems, in.Differences(stored.BucketConfig, doc.Servers)...)
 		}
 		bucket.Documents, bucket.Backup = in.documents(bucket), in.Members.Latest().Backups[doc.UUID]
-		bucket.Limits = in.Orchestrator.LimitsOf(doc)
+		bucket.Limits = append(in.Orchestrator.LimitsOf(doc), settings.DurabilityLimits(bucket.BucketSettings, doc.Replicas)...)
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}

@@ -357,7 +357,7 @@ func (j *Janitor) Join(ctx context.Context, bucket string, names []string, readm
 		return err
 	}
 	joining := lists.Exclude(names, doc.Servers...)
-	if err := j.Creator.CreateOnAll(ctx, joining, config); err != nil {
+	if err := j.Creator.Join(ctx, joining, config); err != nil {
 		return err
 	}
 	clients := doc.Clients

@@ -110,7 +110,7 @@ func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	if len(holders) > 1 {
 		return false, &cluster.SeparateBucketsError{Bucket: config.Name, Nodes: holders}
 	}
-	if err := checkKind(config); err != nil {
+	if err := checkTakeOver(config); err != nil {
 		return false, err
 	}
 	node, published := holders[0], found[holders[0]]
@@ -148,10 +148,15 @@ func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
-// checkKind refuses settings that would change the kind or back end of a standalone bucket.
-func checkKind(config cluster.BucketConfig) error {
-	if config.Kind == cluster.Ephemeral || config.Backend != "" {
-		return fmt.Errorf("%w: a node has documents in bucket %q, whose kind and back end cannot be changed", cluster.ErrInvalidSetting, config.Name)
+// checkTakeOver refuses settings that a standalone bucket can't get, or only with consent.
+func checkTakeOver(config cluster.BucketConfig) error {
+	if config.Kind == cluster.Ephemeral || config.Backend != "" || settings.WithoutDefaults(config.BucketSettings).ConflictResolution != "" {
+		return fmt.Errorf("%w: a node has documents in bucket %q, whose conflict resolution, kind and back end cannot be changed",
+			cluster.ErrInvalidSetting, config.Name)
+	}
+	if settings.MaxTTL(config.BucketSettings) > 0 {
+		return fmt.Errorf("%w: a node has documents in bucket %q: create it without max_ttl, and then edit it",
+			cluster.ErrInvalidSetting, config.Name)
 	}
 	return nil
 }
@@ -223,7 +228,7 @@ func (a *standaloneBuckets) configure(ctx context.Context, config cluster.Bucket
 	if err != nil {
 		return err
 	}
-	if err := checkKind(config); err != nil {
+	if err := checkTakeOver(config); err != nil {
 		return err
 	}
 	if doc.VBuckets != config.VBuckets {

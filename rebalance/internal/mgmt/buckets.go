@@ -31,6 +31,8 @@ type bucketInfo struct {
 	Compression string `json:"compressionMode,omitempty"`
 	Durability  string `json:"durabilityMinLevel,omitempty"`
 	MaxTTL      uint64 `json:"maxTTL,omitempty"`
+	// PurgeDays is how long tombstones last.
+	PurgeDays float64 `json:"purgeInterval,omitempty"`
 	// Controllers would have the path for flushing the bucket, which we don't offer.
 	Controllers  struct{}   `json:"controllers"`
 	Capabilities []string   `json:"bucketCapabilities,omitempty"`
@@ -106,7 +108,7 @@ func (e Engine) info() nodeInfo {
 	return nodeInfo{Hostname: e.Addr, Status: status, Version: e.Stats["version"], Services: []string{"kv"}}
 }
 
-// readSettings takes the settings from an engine's statistics. Embedded nodes report no policies: they evict nothing and ignore timestamps.
+// readSettings takes the settings from an engine's statistics. Embedded nodes report no eviction policy, because they evict nothing.
 func (b *bucketInfo) readSettings(stats map[string]string) {
 	eviction := stats["ep_ephemeral_full_policy"]
 	if b.Type = clientValues[stats["ep_bucket_type"]]; b.Type == persistent {
@@ -117,6 +119,8 @@ func (b *bucketInfo) readSettings(stats map[string]string) {
 	b.Compression, b.Durability = stats["ep_compression_mode"], clientValues[stats["ep_durability_min_level"]]
 	b.Quota.PerNode, _ = strconv.ParseUint(stats["ep_max_size"], 10, 64) // 0 if it isn't reported
 	b.MaxTTL, _ = strconv.ParseUint(stats["ep_max_ttl"], 10, 32)
+	age, _ := strconv.ParseUint(stats["ep_"+stats["ep_bucket_type"]+"_metadata_purge_age"], 10, 32)
+	b.PurgeDays = float64(age) / (24 * 60 * 60)
 }
 
 // buckets sends the buckets that the user may read.

@@ -264,12 +264,13 @@ func CopyCollection(to, from []byte, name, as string) ([]byte, error) {
 	return json.Marshal(m)
 }
 
-// MaxTTLs returns the maximum TTLs of the collections whose documents must expire, in seconds, by id.
+// MaxTTLs returns the maximum TTLs of the collections that have one, in seconds, by id. With 0, not even
+// the limit of the bucket applies.
 func MaxTTLs(text []byte) (map[uint32]int64, error) {
 	m, _, err := parseManifest(text)
 	limits := map[uint32]int64{}
 	m.each(func(id uint32, c *collection) {
-		if c.MaxTTL != nil && *c.MaxTTL > 0 {
+		if c.MaxTTL != nil {
 			limits[id] = *c.MaxTTL
 		}
 	})

@@ -4,16 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
 // Configs stores the settings of buckets, which are needed to create a bucket on a new or restarted node.
 type Configs struct {
-	store   store.Store
-	buckets *store.Buckets
+	store    store.Store
+	buckets  *store.Buckets
+	standbys func(context.Context) ([]store.Standby, error)
 }
 
 // configKey is the store's key for the settings that other nodes need to create the bucket.
@@ -37,7 +40,7 @@ func (c *Configs) SaveConfig(ctx context.Context, config cluster.BucketConfig) e
 
 // Save replaces the stored settings of a bucket.
 func (c *Configs) Save(ctx context.Context, config StoredConfig) error {
-	if err := c.requireFormat(ctx, config.BucketConfig); err != nil {
+	if err := c.requireFormat(ctx, cluster.BucketConfig{}, config.BucketConfig); err != nil {
 		return err
 	}
 	return catalog.ReplaceJSON(ctx, c.store, configKey(config.Name), config)
@@ -90,6 +93,12 @@ func (c *Configs) Compaction(ctx context.Context, bucket string) (disabled bool,
 	return stored.Compaction.Disabled, stored.Compaction.Threshold
 }
 
+// TombstoneAge returns how long a bucket keeps tombstones.
+func (c *Configs) TombstoneAge(ctx context.Context, bucket string) (time.Duration, error) {
+	config, err := c.Config(ctx, bucket)
+	return settings.TombstoneAge(config), err
+}
+
 // Change edits the stored settings. If they were changed concurrently, edit is called again with the new ones.
 func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredConfig)) error {
 	for {
@@ -98,7 +107,11 @@ func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredCo
 		if err != nil {
 			return err
 		}
+		before := config.BucketConfig
 		edit(&config)
+		if err := c.requireFormat(ctx, before, config.BucketConfig); err != nil {
+			return err
+		}
 		_, err = catalog.WriteJSON(ctx, c.store, configKey(bucket), config, revision)
 		if !errors.Is(err, store.ErrConflict) {
 			return err
@@ -107,12 +120,36 @@ func (c *Configs) Change(ctx context.Context, bucket string, edit func(*StoredCo
 }
 
 // requireFormat keeps older releases from opening the store if they would ignore one of the settings.
-func (c *Configs) requireFormat(ctx context.Context, config cluster.BucketConfig) error {
+func (c *Configs) requireFormat(ctx context.Context, before, config cluster.BucketConfig) error {
 	switch {
+	case settings.Unusual(before.BucketSettings) != "": // the store has the latest format already
+	case settings.Unusual(config.BucketSettings) != "":
+		if err := c.checkStandbys(ctx, config); err != nil {
+			return err
+		}
+		return c.buckets.RequireBucketSettings(ctx)
 	case !storageOf(config).isDefault():
 		return c.buckets.RequireBucketKinds(ctx)
 	case config.Eviction == cluster.FullEviction:
 		return c.buckets.RequireFullEviction(ctx)
+	}
+	return nil
+}
+
+// checkStandbys refuses settings after which a standby's release could no longer open the store.
+func (c *Configs) checkStandbys(ctx context.Context, config cluster.BucketConfig) error {
+	if c.standbys == nil {
+		return nil
+	}
+	standbys, err := c.standbys(ctx)
+	if err != nil {
+		return fmt.Errorf("listing the standbys: %w", err)
+	}
+	for _, s := range standbys {
+		if !s.BucketSettings {
+			return fmt.Errorf("%w: %s can't be stored for bucket %q until Shearpin is upgraded on the standby %s",
+				cluster.ErrInvalidSetting, settings.Unusual(config.BucketSettings), config.Name, s.Name)
+		}
 	}
 	return nil
 }

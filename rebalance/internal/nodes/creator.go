@@ -1,7 +1,6 @@
 package nodes
 
 import (
-	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
@@ -33,6 +32,7 @@ type Creator struct {
 	router    *Router
 	guard     *Guard
 	warmups   *Warmups
+	reported  *Reported
 	toWatcher func(msg any)
 	send      enginecmd.Send
 	limits    *cluster.Limits
@@ -197,19 +197,12 @@ func (n *Creator) collections(ctx context.Context, bucket string) (string, error
 // EngineConfig returns the parameters for CREATE_BUCKET. Clients are let in later, once the vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
-	kind := fmt.Sprintf("persistent;item_eviction_policy=%s", settings.Eviction(b))
-	if b.Kind == cluster.Ephemeral {
-		// By default, tombstones are purged after a minute. A replica or a backup that is older would have to start from zero.
-		kind = fmt.Sprintf("ephemeral;ephemeral_full_policy=%s;ephemeral_metadata_purge_age=86400", settings.Eviction(b))
-	}
 	// By default, engines refuse durable writes with three replicas, and that can't be changed later. Engines from 7.6 on also send ten
 	// NOOPs a second over every replication, which would be half of the manager's load on an idle cluster. Values that may contain a user's
 	// semicolon come last, because 8.0 engines end the value there.
-	return fmt.Sprintf("max_size=%d;backend=%s;max_vbuckets=%d;"+
-		"data_traffic_enabled=false;bucket_type=%s;compression_mode=passive;"+
-		"conflict_resolution_type=seqno;failpartialwarmup=false;sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;"+
-		"couch_bucket=%s;dbname=%s;alog_path=%s/access.log",
-		b.QuotaBytes, kv.EscapeConfig(cmp.Or(b.Backend, couchstore)), b.VBuckets, kind, kv.EscapeConfig(b.Name), directory, directory)
+	return settings.EngineParameters(b) + "compression_mode=passive;" + "data_traffic_enabled=false;failpartialwarmup=false;" +
+		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
+		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
 }
 
 // SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's lock for the node, so that an older quota never

@@ -2,14 +2,12 @@ package nodes
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
 	"github.com/shearpin/shearpin/rebalance/cluster"
-	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -65,8 +63,8 @@ func byStorage(running map[string]Running) (groups []storageGroup) {
 	return groups
 }
 
-// WithKindOf returns settings with the kind and back end that engines report. If that changes them, they also get the engines' eviction policy. It
-// fails if the engines disagree.
+// WithKindOf returns settings with the kind and back end that engines report. If that changes them, they also get the engines' eviction policy,
+// and lose the rules for documents, which depend on the kind. It fails if the engines disagree.
 func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluster.BucketConfig, error) {
 	groups := byStorage(running)
 	if len(groups) > 1 {
@@ -75,36 +73,26 @@ func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluste
 	if len(groups) == 1 && groups[0].storage != storageOf(config) {
 		is := running[groups[0].nodes[0]]
 		config.Kind, config.Backend, config.Eviction = is.storage.kind, is.storage.backend, is.Eviction
+		config.BucketSettings = cluster.BucketSettings{}
 	}
 	return config, nil
 }
 
-// KeepKind returns the settings for a new bucket that some nodes have already. It fails if the settings ask for another kind or back end.
-func (n *Creator) KeepKind(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
-	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
-		is, err := RunningOn(ctx, n.send, n.limits.Query, node, asked.Name)
-		if engineconn.WithoutBucket(err) { // the engine has just restarted
-			err = nil
-		}
-		return is, err
-	})
-	if err != nil {
-		return asked, err
-	}
-	return keepKind(running, asked)
-}
-
-func keepKind(running map[string]Running, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
+// keepSettings completes the settings for a new bucket with those of the engines that have it already.
+func keepSettings(running map[string]Running, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	config, err := WithKindOf(running, asked)
 	groups := byStorage(running)
 	switch {
-	case err != nil, len(groups) == 0, groups[0].storage.isDefault() && config == asked:
+	case err != nil:
 		return config, err
 	case asked.Kind != "" && asked.Kind != config.Kind, asked.Backend != "" && asked.Backend != config.Backend:
 		return asked, fmt.Errorf("%w: bucket %q is already %v, which cannot be changed", cluster.ErrInvalidSetting, asked.Name, groups[0])
 	}
-	config.Eviction = cmp.Or(asked.Eviction, running[groups[0].nodes[0]].Eviction)
-	return settings.CheckBucket(config)
+	config.Eviction, config.BucketSettings = asked.Eviction, asked.BucketSettings
+	if config, err = settings.CheckBucket(config); err != nil {
+		return config, err
+	}
+	return settings.TakeOver(config, ReportsOf(running, config))
 }
 
 // CheckAgents refuses an ephemeral bucket while an agent is so old that it would mistake the copies for persistent ones on a stalled disk.
@@ -121,32 +109,13 @@ func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
 	return fmt.Errorf("%w: bucket %q can't be ephemeral until Shearpin is upgraded on %s", cluster.ErrInvalidSetting, config.Name, strings.Join(older, ", "))
 }
 
-// storeReportedKind completes the settings of a bucket that an older release has taken from the engines. It needs the same report from all servers:
+// learnKind completes the settings of a bucket that an older release has taken from the engines. It needs the same report from all servers:
 // servers that have restarted since have a persistent bucket, and would lose their files.
-func (c *Configs) storeReportedKind(ctx context.Context, bucket string, reported *Reported) error {
-	stored, err := c.Config(ctx, bucket)
-	if err != nil || stored.Kind != "" {
-		return err
-	}
-	doc, err := c.buckets.Get(ctx, bucket)
-	if err != nil {
-		return err
-	}
-	running := reported.on(bucket, doc.Servers)
+func learnKind(running map[string]Running, servers int, stored cluster.BucketConfig) cluster.BucketConfig {
 	groups := byStorage(running)
-	if len(groups) != 1 || len(groups[0].nodes) < len(doc.Servers) {
-		return nil
+	if stored.Kind != "" || len(groups) != 1 || len(groups[0].nodes) < servers || groups[0].storage.isDefault() {
+		return stored
 	}
-	learned, err := WithKindOf(running, stored)
-	if err == nil {
-		err = c.requireFormat(ctx, learned)
-	}
-	if err != nil {
-		return err
-	}
-	return c.Change(ctx, bucket, func(config *StoredConfig) {
-		if config.Deleted == "" {
-			config.Kind, config.Backend, config.Eviction = learned.Kind, learned.Backend, learned.Eviction
-		}
-	})
+	learned, _ := WithKindOf(running, stored) // the engines agree
+	return learned
 }

@@ -48,7 +48,7 @@ func TestANewBucketKeepsTheStorageOfItsEngines(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			test.asked.Name = "b"
-			config, err := keepKind(map[string]Running{"n0": reporting(t, test.n0), "n1": reporting(t, test.n1)}, test.asked)
+			config, err := keepSettings(map[string]Running{"n0": reporting(t, test.n0), "n1": reporting(t, test.n1)}, test.asked)
 			if test.err != "" {
 				require.ErrorContains(t, err, test.err)
 				return

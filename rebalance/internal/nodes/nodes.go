@@ -39,6 +39,8 @@ type Options struct {
 	Members *catalog.Members
 	Buckets *store.Buckets
 	Store   store.Store
+	// Standbys lists the managers that may have to open the store. It may be nil.
+	Standbys func(context.Context) ([]store.Standby, error)
 	// Name is the cluster's name in the configuration. It may be empty.
 	Name   string
 	Router *Router
@@ -89,7 +91,7 @@ type Nodes struct {
 // There are two cycles, because the guard gathers the facts that it lacks, and that work has to pass the guard too. StoreAge may have to create a
 // bucket, so that the engine loads its copies; and the eraser ends replications through Workers. So the guard is allocated first and filled in last.
 func New(o Options, send enginecmd.Send) *Nodes {
-	n := &Nodes{Options: o, Guard: new(Guard), send: send}
+	n := &Nodes{Options: o, Guard: new(Guard), Reported: Reported{known: map[bucketOn]*report{}}, send: send}
 	bucketLocks := new(enginecmd.KeyedLock)
 	toWatcher := func(msg any) { o.System.Whereis(WatcherName).Cast(msg) }
 
@@ -99,7 +101,8 @@ func New(o Options, send enginecmd.Send) *Nodes {
 	}
 	n.Warmups = &Warmups{send: send, limits: o.Limits, last: map[bucketOn]warmup{}}
 	n.Creator = &Creator{
-		Configs: Configs{store: o.Store, buckets: o.Buckets}, members: o.Members, router: o.Router, guard: n.Guard, warmups: n.Warmups,
+		Configs: Configs{store: o.Store, buckets: o.Buckets, standbys: o.Standbys}, reported: &n.Reported,
+		members: o.Members, router: o.Router, guard: n.Guard, warmups: n.Warmups,
 		bucketLocks: bucketLocks, toWatcher: toWatcher, send: send, limits: o.Limits, log: o.Log,
 	}
 	n.Workers = &Workers{

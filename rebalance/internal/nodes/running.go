@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -21,7 +22,10 @@ import (
 
 // StatsOn reads a group of a bucket's statistics from a node.
 func StatsOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket, group string) (map[string]string, error) {
-	all, err := enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: group})
+	return byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: group}))
+}
+
+func byName(all []enginecmd.Stat, err error) (map[string]string, error) {
 	stats := make(map[string]string, len(all))
 	for _, stat := range all {
 		stats[stat[0]] = stat[1]
@@ -36,11 +40,13 @@ type Running struct {
 	Quota    int64
 	Eviction cluster.Eviction
 	storage  storage
+	stats    settings.Stats
 }
 
 // RunningOn asks a node for the settings of a bucket.
 func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket string) (is Running, err error) {
-	stats, err := StatsOn(ctx, send, timeout, node, bucket, "config")
+	stats, err := byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: "config", Only: settings.StatNames()}))
+	is.stats = stats
 	is.Path, is.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
 	is.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
 	kind, backend, fullPolicy := cluster.BucketKind(stats["ep_bucket_type"]), stats["ep_backend"], cluster.Eviction(stats["ep_ephemeral_full_policy"])
@@ -60,23 +66,59 @@ func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, 
 
 // Reported tracks the settings with which connected engines run their buckets. A restarted engine gets the stored settings instead, and finds none
 // of its documents if they name another directory or back end.
-type Reported struct{ known sync.Map }
+type Reported struct {
+	mu    sync.Mutex
+	known map[bucketOn]*report
+}
 
-func (r *Reported) note(at bucketOn, is Running) { r.known.Store(at, is) }
-func (r *Reported) forget(at bucketOn)           { r.known.Delete(at) }
+type report struct {
+	Running
+
+	// failure is why the last attempt to learn or correct the settings has failed.
+	failure error
+}
+
+func (r *Reported) note(at bucketOn, engine Running) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.known[at] = cmp.Or(r.known[at], &report{})
+	r.known[at].Running = engine
+}
+
+// visit calls f with a report, under the lock, if there is one.
+// Only a watch may add one, because it also removes it.
+func (r *Reported) visit(at bucketOn, f func(*report)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if known := r.known[at]; known != nil {
+		f(known)
+	}
+}
+
+func (r *Reported) forget(at bucketOn) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.known, at)
+}
 
 // on returns what some nodes have reported about a bucket.
 func (r *Reported) on(bucket string, nodes []string) map[string]Running {
 	running := map[string]Running{}
 	for _, node := range nodes {
-		if is, known := r.known.Load(bucketOn{bucket, node}); known {
-			running[node] = is.(Running)
-		}
+		r.visit(bucketOn{bucket, node}, func(known *report) { running[node] = known.Running })
 	}
 	return running
 }
 
-// Differences describes the servers on which a bucket's directory or kind differs from its stored settings, with advice.
+func (r *Reported) failures(bucket string, nodes []string) map[string]error {
+	failures := map[string]error{}
+	for _, node := range nodes {
+		r.visit(bucketOn{bucket, node}, func(known *report) { failures[node] = known.failure })
+	}
+	return failures
+}
+
+// Differences describes the servers on which a bucket differs from its stored settings, with advice.
 func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (problems []string) {
 	running := r.on(config.Name, servers)
 	stored, byPath := config.Directory+"/"+config.Name, map[string][]string{}
@@ -95,7 +137,7 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 				"Replace such nodes before their engines restart", group, storageOf(config)))
 		}
 	}
-	return problems
+	return append(problems, settings.Differences(config, servers, ReportsOf(running, config), r.failures(config.Name, servers))...)
 }
 
 // DurableReplicas tracks the maximum number of replicas with which KV engines accept durable writes. It is fixed when the bucket is created

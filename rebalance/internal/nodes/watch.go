@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -31,12 +32,12 @@ type (
 	watchNode      bucketOn
 	forgetNode     bucketOn
 	clientsLetIn   bucketOn
-	quotaMissing   bucketOn
+	editMissed     bucketOn
 	nodeWatchEnded struct{ watch *nodeWatch }
 )
 
-// PushQuota makes the watcher set the bucket's memory quota on a node.
-func (n *Creator) PushQuota(bucket, node string) { n.toWatcher(quotaMissing{bucket, node}) }
+// PushSettings makes the watcher give a node the bucket's stored settings.
+func (n *Creator) PushSettings(bucket, node string) { n.toWatcher(editMissed{bucket, node}) }
 
 // Watcher returns the process that watches the nodes.
 func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
@@ -83,8 +84,8 @@ type nodeWatch struct {
 	admitted atomic.Bool
 	// admission signals that the janitor has let clients in.
 	admission chan struct{}
-	// quota signals that the bucket's quota must be set on the node.
-	quota chan struct{}
+	// edited signals that the node has missed an edit of the bucket.
+	edited chan struct{}
 }
 
 // Init starts the retries of the [Retirer].
@@ -115,9 +116,9 @@ func (w *watcher) HandleCast(c *actors.Context, msg any) error {
 			watch.admitted.Store(true)
 			notify(watch.admission)
 		}
-	case quotaMissing:
+	case editMissed:
 		if watch := w.watches[bucketOn(m)]; watch != nil {
-			notify(watch.quota)
+			notify(watch.edited)
 		}
 	default:
 		return w.Base.HandleCast(c, msg)
@@ -148,7 +149,7 @@ func (w *watcher) begin(c *actors.Context, at bucketOn) {
 	ctx, cancel := context.WithCancel(c.Ctx())
 	log := w.log.With("part", "watcher", "bucket", at.bucket, "node", at.node)
 	watch := &nodeWatch{
-		watcher: w, bucketOn: at, log: log, cancel: cancel, admission: make(chan struct{}, 1), quota: make(chan struct{}, 1),
+		watcher: w, bucketOn: at, log: log, cancel: cancel, admission: make(chan struct{}, 1), edited: make(chan struct{}, 1),
 	}
 	w.watches[at] = watch
 	c.Go(func(context.Context) any {
@@ -249,35 +250,63 @@ func (w *nodeWatch) awaitAdmission(ctx context.Context) {
 	}
 }
 
-// quotaInterval is the time between two attempts to set a node's quota.
-const quotaInterval = 5 * time.Second
+const (
+	// settingsInterval is the time between two comparisons of an engine's settings with the store.
+	settingsInterval = time.Minute
+	// settingsRetry is the time after which a failure to read, learn or set them is retried.
+	settingsRetry = 5 * time.Second
+)
 
-// whileConnected blocks until the connection to a node is lost. Until then it keeps the bucket's quota on the node up to date: it may have been changed while the
-// node was away, or while no manager was running.
+// whileConnected blocks until the connection to a node is lost. Until then it keeps the bucket's
+// settings there up to date: the node may have missed an edit, and other programs can change them.
+//
+// The quota is only sent at first and after an edit. An engine reports its old quota until it has
+// freed enough memory, and each repeat would shrink its checkpoints further.
 func (w *nodeWatch) whileConnected(ctx context.Context, lost <-chan struct{}) {
-	next := make(<-chan time.Time)
-	var kindLogged, quotaLogged bool
-	for {
-		kindErr, quotaErr := w.noteSettings(ctx), w.setQuota(ctx)
-		if kindErr != nil && !kindLogged && ctx.Err() == nil {
-			kindLogged = true
-			w.log.Info("bucket_kind_not_learned", "err", kindErr)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	logged, needsQuota := map[string]bool{}, true
+	isNew := func(step string, err error) bool {
+		first := err != nil && !logged[step] && ctx.Err() == nil
+		logged[step] = err != nil
+		return first
+	}
+	compare := func() (next time.Duration) {
+		learnErr, correctErr := w.compareSettings(ctx)
+		if isNew("learn", learnErr) {
+			w.log.Info("bucket_kind_not_learned", "err", learnErr)
 		}
-		if quotaErr != nil && !quotaLogged && ctx.Err() == nil {
-			quotaLogged = true
-			w.log.Info("quota_not_set", "err", quotaErr)
+		if isNew("correct", correctErr) {
+			w.log.Info("settings_not_corrected", "err", correctErr)
 		}
-		if kindErr != nil || quotaErr != nil {
-			next = time.After(quotaInterval)
+		if needsQuota {
+			err := w.setQuota(ctx)
+			if needsQuota = err != nil; isNew("quota", err) {
+				w.log.Info("quota_not_set", "err", err)
+			}
 		}
+		if learnErr != nil || correctErr != nil || needsQuota {
+			return settingsRetry
+		}
+		return time.Until(time.Now().Truncate(settingsInterval).Add(settingsInterval)) // all watches share a wake-up
+	}
+	next := compare()
+	go func() { // a query that hangs must not delay the return of a restarted engine
 		select {
 		case <-lost:
-			return
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	for {
+		select {
 		case <-ctx.Done():
 			return
-		case <-w.quota:
-		case <-next:
+		case <-w.edited:
+			needsQuota = true
+		case <-time.After(next):
 		}
+		next = compare()
 	}
 }
 
@@ -289,19 +318,17 @@ func (w *nodeWatch) setQuota(ctx context.Context) error {
 	return w.creator.SetQuota(ctx, w.bucket, w.node)
 }
 
-// noteSettings records the settings with which the node runs the bucket, and stores its kind if the store lacks that.
-func (w *nodeWatch) noteSettings(ctx context.Context) error {
-	is, err := RunningOn(ctx, w.send, w.limits.Query, w.node, w.bucket)
+// compareSettings records the settings with which the node runs the bucket. It stores those that the
+// store lacks, and corrects the others.
+func (w *nodeWatch) compareSettings(ctx context.Context) (learnErr, correctErr error) {
+	engine, err := RunningOn(ctx, w.send, w.limits.Query, w.node, w.bucket)
 	if err != nil {
-		return err
+		return err, nil
 	}
-	if w.reported.note(w.bucketOn, is); is.storage.isDefault() {
-		return nil
-	}
-	if err := w.guard.Pass(ctx, restoreQuota, w.bucket, w.node); err != nil { // an outdated store may know another bucket by this name
-		return err
-	}
-	return w.creator.storeReportedKind(ctx, w.bucket, w.reported)
+	w.reported.note(w.bucketOn, engine)
+	learnErr, correctErr = w.creator.learn(ctx, w.bucket, w.node), w.creator.correctIfNeeded(ctx, w.bucketOn, engine)
+	w.reported.visit(w.bucketOn, func(r *report) { r.failure = cmp.Or(correctErr, learnErr) })
+	return learnErr, correctErr
 }
 
 func (w *nodeWatch) isServer(ctx context.Context) bool {

@@ -202,18 +202,18 @@ func (a *adoption) configure(ctx context.Context) error {
 	if config, err = nodes.WithKindOf(running, config); err != nil {
 		return err
 	}
-	quota, eviction, votes := int64(0), cluster.Eviction(""), map[string]int{}
+	config = settings.Adopt(config, nodes.ReportsOf(running, config))
+	quota, votes := int64(0), map[string]int{}
 	for _, node := range lists.Union([]string{a.from}, a.holders) {
 		is := running[node]
 		quota = max(quota, is.Quota) // a node may have missed an edit, and its documents may not fit the lower quota
-		eviction = cmp.Or(eviction, is.Eviction)
 		if directory, ok := strings.CutSuffix(is.Path, "/"+a.bucket); ok {
 			if votes[directory]++; votes[directory] > votes[config.Directory] {
 				config.Directory = directory
 			}
 		}
 	}
-	config.QuotaBytes, config.Eviction = cmp.Or(quota, config.QuotaBytes), cmp.Or(eviction, config.Eviction)
+	config.QuotaBytes = cmp.Or(quota, config.QuotaBytes)
 	if config.Eviction != cluster.FullEviction && config.Copy == cluster.CopyFiles {
 		config.Copy = ""
 	}

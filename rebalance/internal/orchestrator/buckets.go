@@ -18,6 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/health"
 	"github.com/shearpin/shearpin/rebalance/internal/nodes"
 	"github.com/shearpin/shearpin/rebalance/internal/planner"
+	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 	"github.com/shearpin/shearpin/rebalance/store"
@@ -36,6 +37,13 @@ func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig)
 	}
 	if err != nil {
 		return err
+	}
+	if config.BucketSettings != (cluster.BucketSettings{}) { // engines that had the bucket must have them before clients get in
+		doc, err := c.Buckets.Get(ctx, config.Name)
+		if err != nil {
+			return err
+		}
+		c.sendEdit(ctx, doc, cluster.BucketEdit{BucketSettings: config.BucketSettings})
 	}
 	report, err := c.repair(ctx, reasonCreated, config.Name)
 	if err != nil {
@@ -76,18 +84,18 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 		return err
 	}
 	asked := config
-	if config, err = c.Creator.KeepKind(ctx, lists.Exclude(names, made...), asked); err != nil {
+	if config, err = c.Creator.KeepSettings(ctx, lists.Exclude(names, made...), asked); err != nil {
 		return err
 	}
 	if err := c.Creator.CheckAgents(config); err != nil {
 		return err
 	}
-	if config != asked && len(made) > 0 { // the other nodes have just got the bucket with the wrong settings
+	if nodes.EngineConfig(config) != nodes.EngineConfig(asked) && len(made) > 0 { // these have just got the wrong settings
 		c.Creator.UndoCreate(ctx, made, config.Name)
 		if err := c.Creator.CreateOnAll(ctx, made, config); err != nil {
 			return err
 		}
-		if _, err := c.Creator.KeepKind(ctx, names, config); err != nil { // a node may not have deleted it
+		if _, err := c.Creator.KeepSettings(ctx, names, config); err != nil { // a node may not have deleted it
 			return err
 		}
 	}
@@ -136,34 +144,21 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	if err != nil {
 		return change, err
 	}
-	before, err := c.Creator.Config(ctx, bucket)
-	if err != nil {
+	if err := c.checkEdit(ctx, doc, edit); err != nil {
 		return change, err
 	}
-	if err := settings.CheckEdit(before, edit); err != nil {
-		return change, err
-	}
-	newQuota := false
+	var before, after cluster.BucketConfig
 	err = c.Creator.Change(ctx, bucket, func(stored *nodes.StoredConfig) {
+		before, after = stored.BucketConfig, settings.Merge(stored.BucketConfig, edit)
+		stored.BucketConfig, stored.Compaction = after, cmp.Or(edit.Compaction, stored.Compaction)
 		stored.TakenOver = false // the user has chosen the settings now
-		if edit.Replicas != nil {
-			stored.Replicas = *edit.Replicas
-		}
-		if edit.QuotaBytes != nil {
-			newQuota, stored.QuotaBytes = stored.QuotaBytes != *edit.QuotaBytes, *edit.QuotaBytes
-		}
-		if edit.Compaction != nil {
-			stored.Compaction = edit.Compaction
-		}
-		if edit.Copy != nil {
-			stored.Copy = *edit.Copy
-		}
 	})
 	if err != nil {
 		return change, err
 	}
-	// A new quota also gives the map a new revision. A manager with an older store then holds the bucket, instead of setting the old quota again.
-	if newQuota || edit.Replicas != nil && *edit.Replicas != doc.Replicas {
+	// A change on the engines also gives the map a new revision. A manager with an older store then
+	// holds the bucket, instead of setting the old value again.
+	if nodes.EngineConfig(before) != nodes.EngineConfig(after) || edit.Replicas != nil && *edit.Replicas != doc.Replicas {
 		doc, err = c.Buckets.Update(ctx, bucket, func(doc *store.BucketDoc) error {
 			doc.Replicas = *cmp.Or(edit.Replicas, &doc.Replicas)
 			return nil
@@ -179,17 +174,11 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 			return change, err
 		}
 		change.Limits = append(c.quotaWarnings(ctx, doc, uint64(*edit.QuotaBytes)), oversized...)
-		_, err = engineconn.OnNodes(doc.Servers, "setting the quota", func(node string) (struct{}, error) {
-			return struct{}{}, c.Creator.SetQuota(ctx, bucket, node)
-		})
-		var failed *cluster.NodesError
-		if errors.As(err, &failed) { // the watcher sets the quota when these nodes return
-			for _, node := range failed.Failed {
-				change.Waiting = append(change.Waiting, node.Node)
-				c.Creator.PushQuota(bucket, node.Node)
-			}
-			c.log.With("bucket", bucket).Warn("quota_not_set", "err", err)
-		}
+	}
+	waiting, refusals := c.sendEdit(ctx, doc, edit)
+	change.Waiting, change.Limits = waiting, append(change.Limits, refusals...)
+	if edit.Replicas != nil || edit.MinDurability != "" {
+		change.Limits = append(change.Limits, settings.DurabilityLimits(after.BucketSettings, doc.Replicas)...)
 	}
 	if edit.Replicas != nil {
 		change.Limits = append(change.Limits, c.LimitsOf(doc)...)
@@ -197,6 +186,58 @@ func (c *Control) EditBucket(ctx context.Context, bucket string, edit cluster.Bu
 	c.logLimits(bucket, change.Limits)
 	c.Events.Publish(cluster.BucketEdited{Bucket: bucket, Edit: edit, At: time.Now()})
 	return change, nil
+}
+
+// checkEdit refuses an edit that is invalid, or that would let documents expire without consent.
+func (c *Control) checkEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) error {
+	before, err := c.Creator.Config(ctx, doc.Name)
+	if err != nil {
+		return err
+	}
+	after := settings.Merge(before, edit)
+	if err := cmp.Or(settings.CheckEdit(before, edit), c.Creator.CheckChoice(before, after, doc.Servers)); err != nil {
+		return err
+	}
+	if edit.Confirm || !settings.LowersMaxTTL(before.BucketSettings, after.BucketSettings) {
+		return nil
+	}
+	if documents, uncounted := c.countDocuments(ctx, doc); documents == 0 && uncounted == 0 {
+		return nil
+	}
+	return fmt.Errorf("max_ttl also applies to the documents that %q has already: once a rebalance or repair has copied one, "+
+		"it expires within %s; %w", doc.Name, after.MaxTTL, cluster.ErrExpiryNotConfirmed)
+}
+
+// sendEdit changes a bucket on its servers. It returns those that have not answered, and the reasons
+// of those that have refused. The watcher keeps trying on both.
+func (c *Control) sendEdit(ctx context.Context, doc store.BucketDoc, edit cluster.BucketEdit) (waiting, refusals []string) {
+	_, err := engineconn.OnNodes(doc.Servers, "changing the settings", func(node string) (none struct{}, err error) {
+		if edit.QuotaBytes != nil {
+			err = c.Creator.SetQuota(ctx, doc.Name, node)
+		}
+		if err == nil && edit.BucketSettings != (cluster.BucketSettings{}) {
+			err = c.Creator.Correct(ctx, doc.Name, node, edit.BucketSettings)
+		}
+		return none, err
+	})
+	failed, ok := errors.AsType[*cluster.NodesError](err)
+	if !ok {
+		return nil, nil
+	}
+	for _, node := range failed.Failed {
+		c.Creator.PushSettings(doc.Name, node.Node)
+		if engineconn.NotOffered(node) || errors.As(node, new(*wire.UnknownRequest)) {
+			refusals = append(refusals, fmt.Sprintf("%s still has the old settings: %v", node.Node, node.Err))
+		} else {
+			waiting = append(waiting, node.Node)
+		}
+	}
+	if log := c.log.With("bucket", doc.Name); edit.QuotaBytes != nil {
+		log.Warn("quota_not_set", "err", err)
+	} else {
+		log.Warn("settings_not_corrected", "err", err)
+	}
+	return waiting, refusals
 }
 
 // quotaWarnings says on which nodes a quota is too low for the data. It leaves out nodes that don't answer.
@@ -282,7 +323,7 @@ func (c *Control) BucketLimits(ctx context.Context, bucket string) ([]string, er
 		return nil, err
 	}
 	oversized, err := c.oversizedQuotas(ctx, doc)
-	return append(limits, oversized...), err
+	return slices.Concat(limits, settings.DurabilityLimits(config.BucketSettings, doc.Replicas), oversized), err
 }
 
 // LimitsOf is like [Control.BucketLimits], but takes the bucket's document. It omits the kind and warnings about quotas, which the status has elsewhere.
@@ -312,7 +353,7 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	if e.doc, err = e.Buckets.Get(ctx, e.bucket); err != nil {
 		return change, err
 	}
-	documents, uncounted := e.count(ctx)
+	documents, uncounted := c.countDocuments(ctx, e.doc)
 	if !confirmed {
 		return change, &cluster.DocumentsLostError{Bucket: e.bucket, Deleted: e.deletes, Documents: documents, Uncounted: uncounted}
 	}
@@ -334,10 +375,10 @@ func (c *Control) Erase(ctx context.Context, bucket string, deletes, confirmed b
 	return change, nil
 }
 
-// count returns the number of documents, and how many vbuckets were not counted because no node answered for them.
-func (e *erasure) count(ctx context.Context) (documents uint64, uncounted int) {
-	answers, _ := e.Workers.QueryWithItems(ctx, e.bucket, e.doc.Servers)
-	for vb, chain := range e.doc.Map {
+// countDocuments returns the number of documents, and how many vbuckets were not counted because no node answered for them.
+func (c *Control) countDocuments(ctx context.Context, doc store.BucketDoc) (documents uint64, uncounted int) {
+	answers, _ := c.Workers.QueryWithItems(ctx, doc.Name, doc.Servers)
+	for vb, chain := range doc.Map {
 		counted := false
 		for _, node := range chain.Members() { // the active comes first
 			if is, ok := answers[node].Copies[uint16(vb)]; ok {

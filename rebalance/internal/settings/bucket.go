@@ -147,7 +147,7 @@ func CheckEdit(stored cluster.BucketConfig, e cluster.BucketEdit) error {
 
 // Eviction returns a bucket's eviction policy, or the default for its kind.
 func Eviction(b cluster.BucketConfig) cluster.Eviction {
-	return cluster.Eviction(named(EvictionPolicy, b.Kind).OrDefault(b))
+	return cluster.Eviction(named(evictionPolicy, b.Kind).OrDefault(b))
 }
 
 // MaxTTL returns the maximum TTL, 0 if there is none.

@@ -40,7 +40,7 @@ var table = []Setting{
 	},
 	{Name: "kind", field: "Kind", initial: "persistent", key: "bucket_type", values: choice{"persistent", "ephemeral"}},
 	{
-		Name: EvictionPolicy, field: "Eviction", initial: "value_only", key: "item_eviction_policy", Tracked: true,
+		Name: evictionPolicy, field: "Eviction", initial: "value_only", key: "item_eviction_policy", Tracked: true,
 		values:    choice{"value_only", "full_eviction"},
 		ephemeral: &Setting{initial: "fail_new_data", key: "ephemeral_full_policy", values: choice{"fail_new_data", "auto_delete"}},
 	},
@@ -70,7 +70,7 @@ var table = []Setting{
 // The names of the settings that have rules of their own.
 const (
 	Quota          = "quota"
-	EvictionPolicy = "eviction"
+	evictionPolicy = "eviction"
 	maxTTL         = "max_ttl"
 	tombstoneAge   = "tombstone_age"
 )

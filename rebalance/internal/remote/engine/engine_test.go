@@ -139,6 +139,8 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 		ask(enginecmd.ReadGuest{Bucket: "orders"}), ask(enginecmd.ReadGuest{Bucket: "none"}),
 		ask(enginecmd.SetManifest{Manifest: manifest}), ask(enginecmd.ReadManifest{Active: new(uint16(1))}),
 		ask(enginecmd.Create{Bucket: "orders"}), ask(enginecmd.SetQuota{Bytes: 200 << 20}), ask(enginecmd.Compact{VB: 1, Purge: time.Unix(1, 0)}),
+		ask(enginecmd.SetParam{Key: "max_ttl", Value: "60"}), ask(enginecmd.SetParam{Key: "max_ttl", Value: "x"}),
+		ask(enginecmd.ReadStats{Group: "config", Only: []string{"ep_max_ttl"}}),
 		ask(enginecmd.Admit{}), ask(enginecmd.Admit{Own: []uint16{2}}), ask(enginecmd.ReadAdmission{}), ask(enginecmd.Reach{}),
 		ask(enginecmd.Demote{VBuckets: []uint16{3}}), ask(enginecmd.Survey{}), ask(enginecmd.MeasureDisk{Directory: "data"}),
 		ask(enginecmd.ReadFileSupport{Bucket: true}), ask(enginecmd.CountDownloads{}), ask(enginecmd.ReleaseSnapshots{}),

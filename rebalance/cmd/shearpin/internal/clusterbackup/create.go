@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/backup"
+	defaults "github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/internal/users"
 	"github.com/shearpin/shearpin/rebalance/internal/util/atomicfile"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
@@ -191,10 +192,8 @@ func settingsIn(status client.Status) *settings {
 		if b.Kind == cluster.Persistent { // the default, which a manager of release 0.6 would refuse as an unknown field
 			b.Kind = ""
 		}
-		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Backend: b.Backend, Bucket: client.Bucket{
-			Name: b.Name, VBuckets: b.VBuckets, Replicas: &b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
-			Kind: b.Kind,
-		}})
+		b.BucketSettings = defaults.WithoutDefaults(b.BucketSettings) // likewise, for a manager before 0.8
+		s.Buckets = append(s.Buckets, bucket{UUID: b.UUID, Compaction: b.Compaction, Bucket: defaults.Merge(client.Bucket{Name: b.Name}, b)})
 	}
 	return s
 }

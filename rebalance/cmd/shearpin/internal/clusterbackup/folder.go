@@ -49,8 +49,6 @@ type bucket struct {
 
 	UUID       string                    `json:"uuid"`
 	Compaction *cluster.BucketCompaction `json:"compaction,omitempty"`
-	// Backend is only saved for a warning, because the control API can't choose it.
-	Backend string `json:"backend,omitempty"`
 }
 
 func (s *settings) hasUUID(uuid string) bool {

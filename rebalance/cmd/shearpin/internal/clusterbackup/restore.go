@@ -123,7 +123,7 @@ func (j *Job) checkRoom(ctx context.Context, buckets []planned, status cluster.S
 		if b.missing == nil {
 			quiet := j.source(*b)
 			quiet.Warn = nil
-			b.contents, b.missing = backup.Measure(ctx, quiet, j.Progress)
+			b.contents, b.missing = backup.Measure(ctx, quiet, defaults.MaxTTL(b.BucketSettings), j.Progress)
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -162,7 +162,11 @@ func (j *Job) restoreBucket(ctx context.Context, b planned, dryRun bool) (done b
 		}
 		return b.contents.Restored, nil
 	}
-	return backup.Restore(ctx, j.source(b), j.access(b.Name), backup.Policy{WholeManifest: true, DryRun: dryRun}, j.Progress)
+	policy := backup.Policy{WholeManifest: true, DryRun: dryRun}
+	if dryRun && b.edits.MaxTTL != "" {
+		policy.PlannedMaxTTL = new(defaults.MaxTTL(b.edits))
+	}
+	return backup.Restore(ctx, j.source(b), j.access(b.Name), policy, j.Progress)
 }
 
 // choose selects the cluster to restore. It never guesses, because the newest backup may be that of the empty cluster that is to be filled.
@@ -191,6 +195,8 @@ type planned struct {
 	// existing is the cluster's bucket of this name, if any. replaces means that it is empty, and must be deleted because its settings can't be edited.
 	existing *cluster.BucketStatus
 	replaces bool
+	// edits has the saved settings that the existing bucket lacks.
+	edits cluster.BucketSettings
 }
 
 // config has the settings that the bucket will have, including the defaults for a bucket whose settings were not saved.
@@ -280,16 +286,24 @@ func (j *Job) adapt(b *planned, status cluster.Status, filled []string) {
 	if at := slices.IndexFunc(status.Buckets, func(has cluster.BucketStatus) bool { return has.Name == b.Name }); at >= 0 {
 		has := &status.Buckets[at]
 		b.existing, b.Directory = has, has.Directory
-		differs := has.VBuckets != b.VBuckets || has.Eviction != b.Eviction || has.Replicas != replicas // no two kinds share an eviction policy
-		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && differs
+		var fixed []string
+		for _, s := range defaults.Table(b.Kind) {
+			switch saved, actual := s.OrDefault(b.Bucket), s.OrDefault(has); {
+			case b.UUID == "" || saved == actual:
+			case s.Changes:
+				s.Set(&b.edits, saved)
+			default:
+				fixed = append(fixed, s.Name)
+			}
+		}
+		b.replaces = b.UUID != "" && !slices.Contains(filled, b.Name) && (len(fixed) > 0 || has.Replicas != replicas)
+		if len(fixed) > 0 && !b.replaces {
+			j.Warn(fmt.Sprintf("%q has documents, so it keeps settings that differ from the saved ones: %s", b.Name, strings.Join(fixed, ", ")))
+		}
 		if b.QuotaBytes != 0 && has.QuotaBytes > b.QuotaBytes {
 			j.Warn(fmt.Sprintf("%q keeps its quota of %s; the saved one is %s", b.Name, printable.Size(uint64(has.QuotaBytes)), printable.Size(uint64(b.QuotaBytes))))
 			b.QuotaBytes = has.QuotaBytes
 		}
-	}
-	if b.Backend != "" && (b.existing == nil || b.replaces || b.existing.Backend != b.Backend) {
-		j.Warn(fmt.Sprintf("%q had the storage back end %s, but is restored with Couchstore, because the control API can't create buckets with another one",
-			b.Name, b.Backend))
 	}
 	b.Directory = afterDeletion.ReplaceAllString(b.Directory, "")
 }
@@ -304,7 +318,7 @@ func (j *Job) createBucket(ctx context.Context, b planned) (err error) {
 	}
 	if err == nil && b.QuotaBytes != 0 {
 		_, err = j.Manager.EditBucket(ctx, b.Name, cluster.BucketEdit{
-			QuotaBytes: &b.QuotaBytes, Copy: &b.Copy, Compaction: cmp.Or(b.Compaction, &cluster.BucketCompaction{}),
+			QuotaBytes: &b.QuotaBytes, Copy: &b.Copy, Compaction: cmp.Or(b.Compaction, &cluster.BucketCompaction{}), BucketSettings: b.edits,
 		})
 	}
 	return err

@@ -12,21 +12,23 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-func TestARestoreWarnsIfABucketLosesItsStorageBackEnd(t *testing.T) {
+func TestARestoreKeepsTheStorageBackEnd(t *testing.T) {
 	orders := func(backend string, vbuckets int) []cluster.BucketStatus {
 		return []cluster.BucketStatus{{Name: "orders", UUID: "1", VBuckets: vbuckets, Backend: backend}}
 	}
-	const warning = `"orders" had the storage back end magma, but is restored with Couchstore, because the control API can't create buckets with another one`
+	const warning = `"orders" has documents, so it keeps settings that differ from the saved ones: backend`
 	for name, c := range map[string]struct {
-		saved    string
-		existing []cluster.BucketStatus
-		want     string
+		saved, want string
+		existing    []cluster.BucketStatus
+		filled      []string
+		replaces    bool
 	}{
-		"Couchstore":                  {},
-		"created":                     {saved: "magma", want: warning},
-		"a Couchstore bucket is kept": {saved: "magma", existing: orders("", 4), want: warning},
-		"a Magma bucket is kept":      {saved: "magma", existing: orders("magma", 4)},
-		"a Magma bucket is replaced":  {saved: "magma", existing: orders("magma", 8), want: warning},
+		"Couchstore":                      {},
+		"created":                         {saved: "magma"},
+		"a Couchstore bucket is replaced": {saved: "magma", existing: orders("", 4), replaces: true},
+		"a bucket with documents is kept": {saved: "magma", existing: orders("", 4), filled: []string{"orders"}, want: warning},
+		"a Magma bucket is kept":          {saved: "magma", existing: orders("magma", 4)},
+		"a Magma bucket is replaced":      {saved: "magma", existing: orders("magma", 8), replaces: true},
 	} {
 		text, err := json.Marshal(settingsIn(client.Status{Status: cluster.Status{Buckets: orders(c.saved, 4)}}))
 		require.NoError(t, err)
@@ -35,7 +37,10 @@ func TestARestoreWarnsIfABucketLosesItsStorageBackEnd(t *testing.T) {
 
 		var warnings []string
 		job := Job{Warn: func(text string) { warnings = append(warnings, text) }}
-		job.adapt(&planned{bucket: saved.Buckets[0]}, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}, Buckets: c.existing}, nil)
+		b := planned{bucket: saved.Buckets[0]}
+		job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}, Buckets: c.existing}, c.filled)
+		assert.Equal(t, c.saved, b.Backend, name)
+		assert.Equal(t, c.replaces, b.replaces, name)
 		assert.Equal(t, c.want, strings.Join(warnings, "\n"), name)
 	}
 }

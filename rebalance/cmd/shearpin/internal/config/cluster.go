@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"crypto/tls"
 	"fmt"
 	"log/slog"
@@ -10,6 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/rebalance"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/schedule"
 )
 
@@ -121,11 +121,7 @@ func (c *Config) limits() rebalance.Limits {
 func (c *Config) BucketConfigs() []rebalance.BucketConfig {
 	buckets := make([]rebalance.BucketConfig, len(c.Buckets))
 	for i, b := range c.Buckets {
-		replicas := *cmp.Or(b.Replicas, new(DefaultReplicas))
-		buckets[i] = rebalance.BucketConfig{
-			Name: b.Name, VBuckets: b.VBuckets, Replicas: replicas, QuotaBytes: int64(b.Quota), Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
-			Kind: b.Kind,
-		}
+		buckets[i] = settings.Merge(rebalance.BucketConfig{Name: b.Name, Replicas: DefaultReplicas}, b)
 	}
 	return buckets
 }

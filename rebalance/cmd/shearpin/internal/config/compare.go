@@ -8,6 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 // Compare lists the differences between the cluster and the configuration, in the order of the file, each with a way to resolve it.
@@ -86,26 +87,21 @@ func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.Buc
 		d.add(field, bucket.Name, bucket.Name, "", "is in the configuration, but does not exist: remove it there, or the next start creates it")
 		return
 	}
-	is := buckets[i]
-	if bucket.VBuckets != 0 && bucket.VBuckets != is.VBuckets {
-		d.fixed(field, "vbuckets", bucket.Name, fmt.Sprint(bucket.VBuckets), fmt.Sprint(is.VBuckets))
-	}
-	if bucket.Replicas != nil && *bucket.Replicas != is.Replicas {
-		d.edit("buckets", field, "replicas", bucket.Name, fmt.Sprint(*bucket.Replicas), fmt.Sprint(is.Replicas))
-	}
-	if bucket.Quota != 0 && int64(bucket.Quota) != is.QuotaBytes {
-		d.edit("buckets", field, "quota", bucket.Name, bucket.Quota.String(), Bytes(is.QuotaBytes).String())
-	}
-	if bucket.Kind != "" && bucket.Kind != is.Kind {
-		d.fixed(field, "kind", bucket.Name, string(bucket.Kind), string(is.Kind))
-	}
-	if bucket.Eviction != "" && bucket.Eviction != is.Eviction {
-		d.fixed(field, "eviction", bucket.Name, string(bucket.Eviction), string(is.Eviction))
-	}
-	if bucket.Copy != "" && bucket.Copy != is.Copy {
-		d.edit("buckets", field, "copy", bucket.Name, string(bucket.Copy), string(is.Copy))
-	}
-	if bucket.Directory != "" && bucket.Directory != is.Directory {
-		d.fixed(field, "directory", bucket.Name, bucket.Directory, is.Directory)
+	for _, s := range settings.Table(buckets[i].Kind) {
+		configured, actual := s.In(bucket), s.In(buckets[i])
+		if configured == "" || configured == actual {
+			continue
+		}
+		editable := s.Changes
+		if s.Name == settings.Quota {
+			configured, actual = bucket.Quota.String(), Bytes(buckets[i].QuotaBytes).String()
+		} else if s.Tracked && actual == "" {
+			actual, editable = "unknown", true
+		}
+		if editable {
+			d.edit("buckets", field, s.Name, bucket.Name, configured, actual)
+		} else {
+			d.fixed(field, s.Name, bucket.Name, configured, actual)
+		}
 	}
 }

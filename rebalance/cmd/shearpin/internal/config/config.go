@@ -99,10 +99,16 @@ type Bucket struct {
 	Replicas  *int   `yaml:"replicas"`
 	Quota     Bytes  `yaml:"quota"`
 	Directory string `yaml:"directory"`
-	// Kind, Eviction and Copy are empty if the key is missing.
+	// The other settings are empty if the key is missing.
 	Kind     rebalance.BucketKind `yaml:"kind"`
 	Eviction rebalance.Eviction   `yaml:"eviction"`
 	Copy     rebalance.CopyMethod `yaml:"copy"`
+	Backend  string               `yaml:"backend"`
+
+	MaxTTL             string `yaml:"max_ttl"`
+	MinDurability      string `yaml:"min_durability"`
+	TombstoneAge       string `yaml:"tombstone_age"`
+	ConflictResolution string `yaml:"conflict_resolution"`
 }
 
 // DefaultReplicas is how many replicas a new bucket has by default.

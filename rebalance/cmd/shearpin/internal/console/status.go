@@ -16,6 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/trouble"
 	"github.com/shearpin/shearpin/rebalance/internal/conditions"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 )
 
 // shownMoves keeps the hundreds of moves of a set from burying the rest of the status.
@@ -129,6 +130,9 @@ func (c *Console) Buckets(s rebalance.Status) {
 	}
 	c.fittedTable(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")
 	for _, b := range s.Buckets {
+		if unusual := settings.Unusual(b.BucketSettings); unusual != "" {
+			c.Step(b.Name + ": " + unusual)
+		}
 		c.Limits(b.Name, b.Limits)
 	}
 	c.findings(trouble.Buckets(s, trouble.Bucket))

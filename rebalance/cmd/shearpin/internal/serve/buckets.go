@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
 	"github.com/shearpin/shearpin/rebalance/store"
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
@@ -31,11 +32,7 @@ func (m *Manager) createBucket(ctx context.Context, _ *http.Request, b client.Bu
 	if b.Replicas == nil {
 		b.Replicas = new(config.DefaultReplicas)
 	}
-	bucket := rebalance.BucketConfig{
-		Name: b.Name, VBuckets: b.VBuckets, Replicas: *b.Replicas, QuotaBytes: b.QuotaBytes, Directory: b.Directory, Eviction: b.Eviction, Copy: b.Copy,
-		Kind: b.Kind,
-	}
-	err := m.cluster.CreateBucket(ctx, bucket)
+	err := m.cluster.CreateBucket(ctx, settings.Merge(rebalance.BucketConfig{Name: b.Name}, b))
 	if errors.Is(err, store.ErrConflict) {
 		err = &client.Problem{Code: client.CodeExists, Text: fmt.Sprintf("bucket %q exists", b.Name), Field: "name", Value: b.Name}
 	}

@@ -53,6 +53,7 @@ var kinds = []struct {
 	{as[*rebalance.SameEngineError], http.StatusConflict, client.CodeSameEngine},
 	{as[*rebalance.TwoNamesError], http.StatusConflict, client.CodeSameEngine},
 	{as[*rebalance.DocumentsLostError], http.StatusConflict, client.CodeNotConfirmed},
+	{is(rebalance.ErrExpiryNotConfirmed), http.StatusConflict, client.CodeNotConfirmed},
 	{as[*rebalance.PromotionNotConfirmedError], http.StatusConflict, client.CodeNotConfirmed},
 	{as[*rebalance.NoKeptCopyError], http.StatusNotFound, client.CodeNotFound},
 	{as[*rebalance.DivergedCopies], http.StatusConflict, client.CodeKeptCopies},

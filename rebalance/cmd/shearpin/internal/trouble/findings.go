@@ -10,6 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cluster"
 	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/conditions"
 	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
 )
 
@@ -105,10 +106,11 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 // Replicas says what missing replicas, and those that are not in sync, mean for clients.
 func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
-		found = append(found, counted(Critical, b.Name, n, "cannot accept durable writes, because too few copies are up"))
+		found = append(found, counted(Critical, b.Name, n, "cannot accept "+conditions.DurableWrites(b)+", because too few copies are up"))
 	}
 	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
-		found = append(found, counted(Warning, b.Name, b.Map.AwaitingDisk[node], "cannot accept durable writes until "+node+" has written its replicas to disk"))
+		text := "cannot accept " + conditions.DurableWrites(b) + " until " + node + " has written its replicas to disk"
+		found = append(found, counted(Warning, b.Name, b.Map.AwaitingDisk[node], text))
 	}
 	if n := b.Map.OutOfSync; n > 0 {
 		found = append(found, counted(Warning, b.Name, n, "with a replica that is not in sync; a failover may be refused"))

@@ -37,7 +37,7 @@ func goneWithCopies(s cluster.Status) (names []string) {
 
 // split divides the problems of a bucket into those that are caused by the nodes that are down, and the rest.
 func split(b cluster.BucketStatus, down []string) (explained, rest cluster.BucketStatus) {
-	explained, rest = cluster.BucketStatus{Name: b.Name}, b
+	explained, rest = cluster.BucketStatus{Name: b.Name, BucketSettings: b.BucketSettings}, b
 	if len(down) == 0 {
 		return explained, rest
 	}
@@ -71,7 +71,7 @@ const namedBuckets = 2
 
 // consequences describes the effects on the buckets of nodes that are down.
 func consequences(s cluster.Status, down []string) (lines []string, example *VBucket) {
-	var buckets, notDurable, held int
+	var buckets, notDurable, notWritable, held int
 	for _, b := range s.Buckets {
 		explained, _ := split(b, down)
 		found := Bucket(explained)
@@ -80,6 +80,9 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 		}
 		if example == nil && len(explained.Held) > 0 {
 			example = &VBucket{b.Name, explained.Held[0].VB}
+		}
+		if b.HasMinDurability() {
+			notWritable += explained.Map.NotDurable
 		}
 		lines = append(lines, Texts(found)...)
 		buckets, notDurable, held = buckets+1, notDurable+explained.Map.NotDurable, held+len(explained.Held)
@@ -90,6 +93,9 @@ func consequences(s cluster.Status, down []string) (lines []string, example *VBu
 	lines = []string{fmt.Sprintf("%d buckets are affected", buckets)}
 	if notDurable > 0 {
 		lines = append(lines, Count(notDurable, "vbucket")+" cannot accept durable writes, because too few copies are up")
+	}
+	if notWritable > 0 {
+		lines = append(lines, Count(notWritable, "vbucket")+" cannot accept plain writes either, because of a minimum durability")
 	}
 	if held > 0 {
 		lines = append(lines, "the janitor can't repair "+Count(held, "vbucket")+" meanwhile")

@@ -42,6 +42,14 @@ export function showNodes({ members, nodes, buckets }) {
 
 const evictions = { full_eviction: "full", fail_new_data: "none (ephemeral)", auto_delete: "deletes (ephemeral)" };
 
+// A setting only has a column if some bucket differs from its default.
+const settings = [
+  ["Maximum TTL", "max_ttl", "none"],
+  ["Minimum durability", "min_durability", "none"],
+  ["Tombstone age", "tombstone_age", "default"],
+  ["Conflict resolution", "conflict_resolution", "seqno"],
+];
+
 export function showBucketList({ buckets }) {
   show($("bucket-list"), buckets.length > 0 && table("Bucket", [
     ["Documents", (b) => (b.documents === undefined ? h("span.muted", "unknown") : number(b.documents))],
@@ -49,6 +57,8 @@ export function showBucketList({ buckets }) {
     ["Replicas", (b) => number(b.replicas)],
     ["Quota per node", (b) => (b.quota_bytes ? size(b.quota_bytes) : "–")],
     ["Eviction", (b) => evictions[b.eviction] ?? "values"],
+    ...settings.filter(([, key, usual]) => buckets.some((b) => (b[key] ?? usual) !== usual))
+      .map(([title, key]) => [title, (b) => b[key] ?? "unknown"]),
     ["Too few replicas", (b) => number(b.map.short)],
     ["No durable writes", (b) => number(Object.values(b.map.awaiting_disk ?? {}).reduce((sum, n) => sum + n, b.map.not_durable ?? 0))],
   ], buckets.map((bucket) => [bucket.name, bucket])));

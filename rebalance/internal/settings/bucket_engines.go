@@ -1,0 +1,265 @@
+package settings
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/advice"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/util/printable"
+)
+
+// An engine doesn't remember a bucket's settings: the manager passes them at each start. This file
+// decides what happens if the store and the engines differ about a tracked setting.
+//
+//	The store has no value  It is learned if all servers report the same one. Otherwise the operator
+//	                        must choose, and until then the setting is neither stored nor corrected.
+//	The store has a value   Engines are corrected. Those that can't be are reported.
+
+// Stats are the statistics of one engine's group "config".
+type Stats = map[string]string
+
+// Reports has the statistics of the engines that have answered, by node.
+type Reports map[string]Stats
+
+const (
+	pathStat     = "ep_dbname"
+	fallbackStat = "ep_durability_impossible_fallback"
+)
+
+// StatNames lists the statistics that have a bucket's settings.
+func StatNames() []string {
+	names := []string{pathStat, fallbackStat}
+	for _, s := range append(Table(cluster.Persistent), Table(cluster.Ephemeral)...) {
+		if s.key != "" {
+			names = append(names, "ep_"+s.key)
+		}
+	}
+	return lists.Union(names)
+}
+
+func tracked(kind cluster.BucketKind) []Setting {
+	return slices.DeleteFunc(Table(kind), func(s Setting) bool { return !s.Tracked })
+}
+
+// Parameter returns the setting of a bucket in the engines' spelling.
+func (s Setting) Parameter(b cluster.BucketConfig) (key, value string) {
+	return s.key, s.values.toEngine(s.OrDefault(b))
+}
+
+// EngineParameters returns a bucket's settings for CREATE_BUCKET, each followed by a semicolon.
+func EngineParameters(b cluster.BucketConfig) string {
+	var text strings.Builder
+	for _, s := range Table(b.Kind) {
+		if key, value := s.Parameter(b); key != "" && (!s.implied || !s.IsDefault(b)) {
+			text.WriteString(key + "=" + kv.EscapeConfig(value) + ";")
+		}
+	}
+	return text.String()
+}
+
+// cacheAge returns the tombstones' age on an engine, in seconds, if the bucket is a cache and the age
+// is below the default. The manager lowers it while a cache is full, but never to whole minutes.
+func (s Setting) cacheAge(stats Stats) (seconds int, lowered bool) {
+	seconds, err := strconv.Atoi(stats["ep_"+s.key])
+	isCache := stats["ep_bucket_type"] == string(cluster.Ephemeral) && stats["ep_ephemeral_full_policy"] == string(cluster.AutoDelete)
+	return seconds, s.Name == tombstoneAge && isCache && err == nil && seconds >= 0 && seconds < secondsPerDay
+}
+
+// reported returns an engine's value, or "" if it reports none. If that is equivalent to the bucket's
+// value, as 3d is to default, the result has the bucket's spelling.
+func (s Setting) reported(b cluster.BucketConfig, stats Stats) string {
+	key, value := s.Parameter(b)
+	if stats["ep_"+key] == value {
+		return s.OrDefault(b)
+	}
+	if seconds, lowered := s.cacheAge(stats); lowered && s.IsDefault(b) && (seconds == 0 || seconds%60 != 0) {
+		return s.initial
+	}
+	return printable.Line(s.values.fromEngine(stats["ep_"+key]))
+}
+
+// isMetBy reports whether an engine runs with the bucket's value.
+func (s Setting) isMetBy(b cluster.BucketConfig, stats Stats) bool {
+	if s.Name == evictionPolicy && stats[pathStat] == "" {
+		return true // an embedded node has opened the bucket by itself, and evicts nothing anyway
+	}
+	if _, lowered := s.cacheAge(stats); lowered && s.IsDefault(b) {
+		return true
+	}
+	value := s.reported(b, stats)
+	return value == s.OrDefault(b) || value == "" && s.IsDefault(b)
+}
+
+// tally has the nodes that report each value of a setting.
+type tally map[string][]string
+
+func (s Setting) tally(b cluster.BucketConfig, reports Reports) tally {
+	t := tally{}
+	for _, node := range slices.Sorted(maps.Keys(reports)) {
+		if value := s.reported(b, reports[node]); value != "" {
+			t[value] = append(t[value], node)
+		}
+	}
+	return t
+}
+
+func (t tally) values() []string { return slices.Sorted(maps.Keys(t)) }
+
+func (t tally) String() string {
+	var parts []string
+	for _, value := range t.values() {
+		parts = append(parts, value+" on "+strings.Join(t[value], ", "))
+	}
+	return strings.Join(parts, ", but ")
+}
+
+// consensus returns the value on which engines agree, or "" if they differ or it is not allowed.
+func (s Setting) consensus(t tally) string {
+	if len(t) == 0 {
+		return s.initial
+	}
+	if value, wrong := s.values.check(t.values()[0]); len(t) == 1 && wrong == nil {
+		return value
+	}
+	return ""
+}
+
+// Learn fills in the missing settings on which the engines agree. All servers must have reported.
+func Learn(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
+	for _, s := range tracked(b.Kind) {
+		if s.In(b) == "" {
+			s.Set(&b, s.consensus(s.tally(b, reports)))
+		}
+	}
+	return b
+}
+
+// TakeOver returns the complete settings of a new bucket. reports are from the engines that have it
+// already, if any. A setting that is asked for wins, if it can change.
+func TakeOver(asked cluster.BucketConfig, reports Reports) (cluster.BucketConfig, error) {
+	b := Learn(asked, reports)
+	for _, s := range tracked(b.Kind) {
+		if s.In(b) == "" {
+			return b, invalidSetting(fmt.Sprintf("bucket %q already has %s %v: say which value it should have", b.Name, s.Name, s.tally(b, reports)))
+		}
+	}
+	if len(reports) == 0 {
+		return b, nil
+	}
+	return b, CheckChoice(cluster.BucketConfig{}, asked, reports)
+}
+
+// CheckChoice refuses the first value of a setting that can't change, unless some engine has it.
+func CheckChoice(before, after cluster.BucketConfig, reports Reports) error {
+	for _, s := range tracked(after.Kind) {
+		if !s.Changes && s.In(before) != s.In(after) && !s.isMetByAny(after, reports) {
+			return invalidSetting(fmt.Sprintf("bucket %q: %s cannot be changed, and no engine reports %s", after.Name, s.Name, s.In(after)))
+		}
+	}
+	return nil
+}
+
+func (s Setting) isMetByAny(b cluster.BucketConfig, reports Reports) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Values(reports)), func(stats Stats) bool { return s.isMetBy(b, stats) })
+}
+
+// Adopt replaces the settings of an outdated store by the engines'. If those disagree, one has missed
+// an edit, and nothing says which: the setting is then left to the operator.
+func Adopt(b cluster.BucketConfig, reports Reports) cluster.BucketConfig {
+	for _, s := range tracked(b.Kind) {
+		t := s.tally(b, reports)
+		if stillTrue := !s.Changes && t[s.In(b)] != nil; len(t) > 0 && !stillTrue {
+			s.Set(&b, s.consensus(t))
+		}
+	}
+	return b
+}
+
+// Corrections lists the settings to send to an engine: those that differ, and those just edited.
+func Corrections(b cluster.BucketConfig, stats Stats, edited cluster.BucketSettings) []Setting {
+	return slices.DeleteFunc(tracked(b.Kind), func(s Setting) bool {
+		key, value := s.Parameter(b)
+		return !s.Changes || s.In(b) == "" || stats["ep_"+key] == value || s.In(edited) == "" && s.isMetBy(b, stats)
+	})
+}
+
+// Differences describes what is wrong with the settings on a bucket's servers. failures says, by
+// node, why the last attempt to learn or correct them has failed.
+func Differences(b cluster.BucketConfig, servers []string, reports Reports, failures map[string]error) (problems []string) {
+	answered := slices.Sorted(maps.Keys(reports))
+	because := func(nodes []string) string {
+		if i := slices.IndexFunc(nodes, func(node string) bool { return failures[node] != nil }); i >= 0 {
+			return " (" + printable.Line(failures[nodes[i]].Error()) + ")"
+		}
+		return ""
+	}
+	for _, s := range tracked(b.Kind) {
+		if s.In(b) == "" {
+			problems = append(problems, s.unlearned(b, reports, lists.Exclude(servers, answered...), because(answered))...)
+			continue
+		}
+		wrong := tally{}
+		for _, node := range lists.Keep(answered, func(node string) bool { return !s.isMetBy(b, reports[node]) }) {
+			value := s.reported(b, reports[node])
+			wrong[value] = append(wrong[value], node)
+		}
+		for _, value := range wrong.values() {
+			problems = append(problems, s.uncorrected(b, value, wrong[value], because(wrong[value])))
+		}
+	}
+	unsafe := lists.Keep(answered, func(node string) bool { return !slices.Contains([]string{"", "disabled"}, reports[node][fallbackStat]) })
+	if len(unsafe) > 0 {
+		problems = append(problems, fmt.Sprintf("durability_impossible_fallback is set on %s, so a durable write may be acknowledged "+
+			"without a replica, and lost in a failover. Disable it there, or restart those engines one at a time", strings.Join(unsafe, ", ")))
+	}
+	return problems
+}
+
+// unlearned describes a setting that the store lacks, if a restart would change it on some engine.
+func (s Setting) unlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
+	t := s.tally(b, reports)
+	others := lists.Exclude(t.values(), s.initial)
+	if len(others) == 0 {
+		return nil
+	}
+	text := fmt.Sprintf("%s is %v", s.Name, t)
+	if len(silent) > 0 {
+		text += ", and unknown on " + strings.Join(silent, ", ")
+	}
+	text += fmt.Sprintf("; the store has no value yet%s, so a restarted engine gets %s", because, s.initial)
+	if len(t) > 1 || len(silent) > 0 {
+		text += ". " + advice.ChooseSetting(b.Name, s.Name, others[0]).String()
+	}
+	return []string{text}
+}
+
+// uncorrected describes engines that have another value than the store.
+func (s Setting) uncorrected(b cluster.BucketConfig, value string, nodes []string, because string) string {
+	where := strings.Join(nodes, ", ")
+	if value == "" {
+		return fmt.Sprintf("%s %s is not supported on %s. Upgrade those nodes", s.Name, s.In(b), where)
+	}
+	text := fmt.Sprintf("%s is %s on %s instead of %s", s.Name, value, where, s.In(b))
+	switch {
+	case !s.Changes:
+		return text + ", and a running engine can't change it. Restart those engines one at a time"
+	case because != "":
+		return text + ", and could not be corrected" + because
+	}
+	return text + ", and has not been corrected yet"
+}
+
+// DurabilityLimits warns of a minimum durability with which one node's outage stops all writes.
+func DurabilityLimits(b cluster.BucketSettings, replicas int) []string {
+	if !b.HasMinDurability() || replicas != 1 {
+		return nil
+	}
+	return []string{"with a minimum durability and one replica, even plain writes to a vbucket fail while either copy is down, " +
+		"and after a failover until the replica is rebuilt"}
+}
