@@ -21,6 +21,9 @@ type BucketSettings struct {
 	// majority_and_persist_active or persist_to_majority. Ephemeral buckets only have the first two.
 	// Plain writes then fail wherever durable writes do.
 	MinDurability string `json:"min_durability,omitempty"`
+	// Compression says which values are compressed in memory: those that arrive compressed (passive,
+	// the default), all (active) or none (off).
+	Compression string `json:"compression,omitempty"`
 	// TombstoneAge is how long deletions are remembered: a duration, or default, which is three days.
 	// An ephemeral bucket's default is one day, or less in a full cache; none keeps them for ever.
 	TombstoneAge Lifetime `json:"tombstone_age,omitempty"`

@@ -48,7 +48,7 @@ func TestSettingsOfABucketThatIsTakenOverSurviveARestart(t *testing.T) {
 	d := newDrill(t, 2)
 	theirs := map[string]string{
 		"max_ttl": "3600", "durability_min_level": "majority", "conflict_resolution_type": "lww",
-		"item_eviction_policy": "full_eviction", "persistent_metadata_purge_age": "7200",
+		"item_eviction_policy": "full_eviction", "persistent_metadata_purge_age": "7200", "compression_mode": "active",
 	}
 	text := "max_size=268435456;max_vbuckets=4;couch_bucket=orders;dbname=data/orders;data_traffic_enabled=false"
 	for key, value := range theirs {
@@ -67,6 +67,7 @@ var settingCases = map[rebalance.BucketKind][]struct{ flag, key, first, firstThe
 		{"eviction", "item_eviction_policy", "full_eviction", "full_eviction", "", ""},
 		{"max-ttl", "max_ttl", "90m", "5400", "40d", "3456000"},
 		{"min-durability", "durability_min_level", "majority", "majority", "majority_and_persist_active", "majority_and_persist_on_master"},
+		{"compression", "compression_mode", "off", "off", "active", "active"},
 		{"tombstone-age", "persistent_metadata_purge_age", "1h", "3600", "7d", "604800"},
 		{"conflict-resolution", "conflict_resolution_type", "lww", "lww", "", ""},
 	},
@@ -74,6 +75,7 @@ var settingCases = map[rebalance.BucketKind][]struct{ flag, key, first, firstThe
 		{"eviction", "ephemeral_full_policy", "auto_delete", "auto_delete", "", ""},
 		{"max-ttl", "max_ttl", "1h", "3600", "2h", "7200"},
 		{"min-durability", "durability_min_level", "none", "none", "majority", "majority"},
+		{"compression", "compression_mode", "active", "active", "off", "off"},
 		{"tombstone-age", "ephemeral_metadata_purge_age", "none", "-1", "10m", "600"},
 		{"conflict-resolution", "conflict_resolution_type", "lww", "lww", "", ""},
 	},

@@ -76,6 +76,7 @@ type bucketsCreateCommand struct {
 type bucketSettingFlags struct {
 	MaxTTL             string `name:"max-ttl" placeholder:"TIME" help:"Longest life of a document, such as 90m or 30d, or none (default)."`
 	MinDurability      string `placeholder:"LEVEL" help:"Make all writes durable: majority, majority_and_persist_active, persist_to_majority, or none (default)."`
+	Compression        string `placeholder:"MODE" help:"Compression in memory: off, passive (default) or active."`
 	TombstoneAge       string `placeholder:"TIME" help:"How long deletions are remembered, or default: 3d, and up to 1d if ephemeral."`
 	ConflictResolution string `placeholder:"RULE" help:"seqno (default) or lww. Cannot be changed once it is stored."`
 }

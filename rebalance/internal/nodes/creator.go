@@ -200,7 +200,7 @@ func EngineConfig(b cluster.BucketConfig) string {
 	// By default, engines refuse durable writes with three replicas, and that can't be changed later. Engines from 7.6 on also send ten
 	// NOOPs a second over every replication, which would be half of the manager's load on an idle cluster. Values that may contain a user's
 	// semicolon come last, because 8.0 engines end the value there.
-	return settings.EngineParameters(b) + "compression_mode=passive;" + "data_traffic_enabled=false;failpartialwarmup=false;" +
+	return settings.EngineParameters(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
 		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
 		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
 }

@@ -56,6 +56,10 @@ var table = []Setting{
 		ephemeral: &Setting{initial: "none", key: "durability_min_level", implied: true, values: choice{"none", "majority"}},
 	},
 	{
+		Name: "compression", field: "Compression", initial: "passive", key: "compression_mode", Changes: true, Tracked: true,
+		values: choice{"off", "passive", "active"},
+	},
+	{
 		Name: tombstoneAge, field: "TombstoneAge", initial: "default", key: "persistent_metadata_purge_age", implied: true,
 		Changes: true, Tracked: true, values: lifetime{60, choice{"default=259200"}},
 		// Engines would purge after a minute. A replica or a backup that is older would start from zero.

@@ -107,6 +107,7 @@ type Bucket struct {
 
 	MaxTTL             string `yaml:"max_ttl"`
 	MinDurability      string `yaml:"min_durability"`
+	Compression        string `yaml:"compression"`
 	TombstoneAge       string `yaml:"tombstone_age"`
 	ConflictResolution string `yaml:"conflict_resolution"`
 }

@@ -46,6 +46,7 @@ const evictions = { full_eviction: "full", fail_new_data: "none (ephemeral)", au
 const settings = [
   ["Maximum TTL", "max_ttl", "none"],
   ["Minimum durability", "min_durability", "none"],
+  ["Compression", "compression", "passive"],
   ["Tombstone age", "tombstone_age", "default"],
   ["Conflict resolution", "conflict_resolution", "seqno"],
 ];
