@@ -280,6 +280,29 @@ func TestAStoreKeepsTheKindOfABucket(t *testing.T) {
 	require.NoError(t, cluster.Close(t.Context()))
 }
 
+// The archive has the store after `shearpin buckets create carts --vbuckets 2 --replicas 0`, with a
+// flag for each of the settings.
+func TestAStoreKeepsTheSettingsOfABucket(t *testing.T) {
+	t.Parallel()
+	kept, err := store.OpenFile(filepath.Join(unpack(t, "testdata/settings/format7.tar.gz"), "store.db"))
+	require.NoError(t, err)
+	defer kept.Close()
+	format, _, err := kept.Get(t.Context(), "schema")
+	require.NoError(t, err)
+	require.Equal(t, "7", string(format))
+	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
+		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
+	})
+	require.NoError(t, err)
+	status, err := cluster.Status(t.Context())
+	require.NoError(t, err)
+	require.Len(t, status.Buckets, 1)
+	assert.Equal(t, rebalance.BucketSettings{
+		MaxTTL: "30d", MinDurability: "majority", Compression: "active", TombstoneAge: "12h", ConflictResolution: "lww",
+	}, status.Buckets[0].BucketSettings)
+	require.NoError(t, cluster.Close(t.Context()))
+}
+
 // The archive has the store of the session 0.3.
 func TestAutoFailoverSettingsAreKept(t *testing.T) {
 	t.Parallel()
