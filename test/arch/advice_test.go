@@ -16,8 +16,8 @@ var advised = regexp.MustCompile(`\bshearpin (%s|[a-z]+)`)
 // notAdvised are texts that look like it: the command's own help, a file's origin, and a name in certificates.
 var notAdvised = []string{"shearpin %s", "shearpin at", "shearpin managers"}
 
-// plans are the files whose commands are run, not advised.
-var plans = regexp.MustCompile(`/layout/(steps|\w+_plan)\.go$`)
+// plans are the files whose commands are run or recorded, not advised.
+var plans = regexp.MustCompile(`/layout/(deploy/\w+|history)\.go$`)
 
 // All advice is in one place, where it can be read in one go, and where its test finds it.
 func TestCommandsAreAdvisedInOnePlace(t *testing.T) {

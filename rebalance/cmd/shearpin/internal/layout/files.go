@@ -38,7 +38,8 @@ func WriteNew(path string, text []byte, mode fs.FileMode) error {
 	return WriteFile(path, text, mode)
 }
 
-// WriteFile ignores the umask, because files keep their mode when they are copied to their hosts.
+// WriteFile writes a file atomically. It ignores the umask, because it also edits files in
+// /etc/shearpin, which the services must be able to read.
 func WriteFile(path string, text []byte, mode fs.FileMode) error {
 	return atomicfile.Replace(path, text, mode, atomicfile.IgnoreUmask)
 }

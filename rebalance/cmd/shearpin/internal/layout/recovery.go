@@ -40,7 +40,7 @@ func (c *Cluster) DeclareLost(dir string, lost []string, hosts []Host, backup st
 	}
 	if begins = c.Change.Recovery == nil || again; begins {
 		if !c.unfinished || len(c.StayingManagers()) != 1 || !slices.ContainsFunc(c.Change.Leaving, func(l Leaving) bool { return l.Manager }) {
-			return false, errors.New("etcd keeps its quorum without these machines: name all that are lost, or use shearpin machines replace")
+			return false, errors.New("etcd keeps its quorum without these machines: name all that are lost, or use " + CommandLine("replace"))
 		}
 		c.Change.ID, c.Change.Recovery = rand.Text(), &Recovery{ID: rand.Text(), Lost: len(c.Change.Leaving)}
 	}

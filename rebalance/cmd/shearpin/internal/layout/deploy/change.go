@@ -98,7 +98,7 @@ func (c Planner) checks(p *Plan, arriving []layout.Host) {
 	for _, h := range c.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
-	// A repeat isn't checked, because successors may have the old names by then. The release 6da424b9 has no such check.
+	// A repeat isn't checked, because successors may have the old names by then. Release 0.6 has no such check.
 	if c.IsUnfinished() && c.Change.Recovery == nil && len(c.Change.Leaving) > 0 && len(c.StayingManagers()) > 0 {
 		old := leavingNames(c.Change.Leaving)
 		p.check("Check that the cluster can take out "+old, onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),

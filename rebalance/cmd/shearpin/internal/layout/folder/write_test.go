@@ -21,7 +21,7 @@ func TestAHostThatJoinsInheritsTheUserAndPortsOfItsCluster(t *testing.T) {
 	for release, want := range map[string]struct {
 		user   string
 		system bool
-	}{"0738cc3": {`"@shearpin"`, false}, "format2": {`"@ns_server"`, true}} {
+	}{"0.4": {`"@shearpin"`, false}, "format2": {`"@ns_server"`, true}} {
 		dir := t.TempDir()
 		first := layout.New(3, "embedded", "orders") // the fixtures have no keys, which would expire
 		first.Hosts = []layout.Host{{Name: "n0", Address: "10.0.0.1"}, {Name: "n1", Address: "10.0.0.2"}, {Name: "n2", Address: "10.0.0.3"}}
@@ -181,7 +181,7 @@ func TestANewManagerOnlyAddsNodesBackIfItsClusterDoes(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, addsBack, c.AddsBack)
 	}
-	for fixture, want := range map[string]bool{"0738cc3": false, "addresses": false, "adds_back": true} {
+	for fixture, want := range map[string]bool{"0.4": false, "addresses": false, "adds_back": true} {
 		dir := t.TempDir()
 		require.NoError(t, os.CopyFS(filepath.Join(dir, layout.Private), os.DirFS("../testdata/"+fixture)))
 		c, err := layout.Read(dir)
