@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -20,36 +21,71 @@ import (
 // and the number of seqnos that each takes with testdata/states. With -rewrite, the files get what the node under test does: only do that with a
 // real engine.
 //
-// Each file is named after the eviction policy of its bucket, which has been loaded after a restart. Each block is the next state of that bucket. It
-// lists the commands by the state of the vbucket, the document that they ask for, and the outcome. A request that a pending vbucket holds is
+// The file "table" is for engine 8.0 and a value_only bucket that has been loaded after a restart.
+// Each block is the next state of that bucket. It lists the commands by the state of the vbucket,
+// the document that they ask for, and the outcome. A request that a pending vbucket holds is
 // released by making the vbucket active.
 //
-// 7.6 has its own tables. The same commands take seqnos, but while clients aren't admitted, it answers "temporary failure" where 8.0 says that the
-// vbucket or the document is missing.
+// The other files list only the outcomes that differ from that table: with full_eviction, and on
+// 7.6 with either policy. On 7.6 the same commands take seqnos, but while clients aren't admitted,
+// it answers "temporary failure" where 8.0 says that the vbucket or the document is missing.
 func TestEveryCommandInEveryState(t *testing.T) {
 	long.Only(t)
 	theNode(t).mustBeOurs(t)
-	tables := "testdata/states"
-	if theNode(t).is76(t) {
-		tables += "-7.6"
-	}
-	datadriven.Walk(t, tables, func(t *testing.T, path string) {
-		name := newName()
-		config := bucketConfig(name, 16, "persistent") + ";warmup_backfill_task_shard_ratio=1.0;item_eviction_policy=" + path[strings.LastIndex(path, "/")+1:]
-		s := &stateTable{bucket: createConfigured(t, theNode(t), name, config)}
-		s.prepare()
-		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			switch d.Cmd {
-			case warmingUp:
-				return s.duringWarmup()
-			case admitted:
-				s.admit()
-			case blocked:
-				require.NoError(t, s.DisableTraffic(t.Context()))
+	for _, eviction := range []string{"value_only", "full_eviction"} {
+		t.Run(eviction, func(t *testing.T) {
+			name := newName()
+			config := bucketConfig(name, 16, "persistent") + ";warmup_backfill_task_shard_ratio=1.0;item_eviction_policy=" + eviction
+			s := &stateTable{bucket: createConfigured(t, theNode(t), name, config)}
+			path := fullTable
+			switch {
+			case theNode(t).is76(t):
+				path, s.omitted = "testdata/states/7.6", readFullTable(t)
+			case eviction == "full_eviction":
+				path, s.omitted = "testdata/states/full_eviction", readFullTable(t)
 			}
-			return s.outcomes(d.Cmd)
+			s.prepare()
+			datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+				switch d.Cmd {
+				case warmingUp:
+					return s.duringWarmup()
+				case admitted:
+					s.admit()
+				case blocked:
+					require.NoError(t, s.DisableTraffic(t.Context()))
+				}
+				return s.outcomes(d.Cmd)
+			})
 		})
-	})
+	}
+}
+
+const fullTable = "testdata/states/table"
+
+// tableEntry is the outcome of one command, in the words of the table.
+type tableEntry struct{ bucketState, situation, outcome, command string }
+
+func readFullTable(t *testing.T) map[tableEntry]bool {
+	text, err := os.ReadFile(fullTable)
+	require.NoError(t, err)
+	entries := map[tableEntry]bool{}
+	for block := range strings.SplitSeq(string(text), "\n\n") {
+		bucketState, lines, _ := strings.Cut(block, "\n----\n")
+		entry := tableEntry{bucketState: bucketState}
+		for line := range strings.SplitSeq(lines, "\n") {
+			switch {
+			case strings.HasPrefix(line, "    "):
+				for _, entry.command = range strings.Fields(line) {
+					entries[entry] = true
+				}
+			case strings.HasPrefix(line, "  "):
+				entry.outcome = strings.Trim(line, " :")
+			default:
+				entry.situation = line
+			}
+		}
+	}
+	return entries
 }
 
 // The states of a bucket, in the order in which it goes through them.
@@ -75,6 +111,8 @@ type situation struct {
 	state    mcbp.VBucketState
 	document string
 }
+
+func (s situation) heading() string { return fmt.Sprintf("%v, %s", s.state, s.document) }
 
 var situations = []situation{
 	{mcbp.VBucketActive, present},
@@ -150,6 +188,8 @@ type stateTable struct {
 	*bucket
 	talk conversation
 	peer *peer
+	// omitted are the entries that a file of differences leaves out.
+	omitted map[tableEntry]bool
 }
 
 func (s *stateTable) greet() {
@@ -226,11 +266,15 @@ func (s *stateTable) outcomes(bucketState string) string {
 		} else {
 			outcome = s.outcome(c)
 		}
-		found[c.situation][outcome] = append(found[c.situation][outcome], c.name)
+		if !s.omitted[tableEntry{bucketState, c.heading(), outcome, c.name}] {
+			found[c.situation][outcome] = append(found[c.situation][outcome], c.name)
+		}
 	}
 	var out strings.Builder
 	for _, at := range situations {
-		fmt.Fprintf(&out, "%v, %s\n", at.state, at.document)
+		if len(found[at]) > 0 {
+			fmt.Fprintln(&out, at.heading())
+		}
 		for _, outcome := range slices.Sorted(maps.Keys(found[at])) {
 			fmt.Fprintf(&out, "  %s:\n", outcome)
 			for names := range slices.Chunk(found[at][outcome], 6) {
@@ -289,8 +333,10 @@ func (s *stateTable) status(answered <-chan []mcbp.Frame) string {
 
 // heldAnswer is answer for a pending vbucket.
 func (s *stateTable) heldAnswer(c cell) string {
+	// The engine's count stays too high if a request arrives while it still releases the last one.
+	before := s.stat("", "ep_pending_ops")
 	answered := s.send(c)
-	eventually(s.t, "the request is answered or held", func() bool { return len(answered) > 0 || s.stat("", "ep_pending_ops") == "1" })
+	eventually(s.t, "the request is answered or held", func() bool { return len(answered) > 0 || s.stat("", "ep_pending_ops") != before })
 	if len(answered) > 0 {
 		return s.status(answered)
 	}
