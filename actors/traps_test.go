@@ -13,6 +13,7 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
+	"github.com/shearpin/shearpin/test/long"
 )
 
 // Bugs and traps measured in Proto.Actor, under their numbers, with the tests which show that users of this package cannot
@@ -299,6 +300,7 @@ func (p *idling) HandleInfo(*actors.Context, any) error {
 // The PID that Spawn returns comes too late: the actor may have run and died before anybody can link to it. Here a
 // process knows its PID in Init, and its starter's link or monitor is set before it runs.
 func TestTrap_PIDComesTooLate(t *testing.T) {
+	long.Only(t)
 	sys := newSystem(t)
 	probe, parent := start(t, sys, true)
 	for range 200 {

@@ -503,6 +503,7 @@ func TestShut(t *testing.T) {
 }
 
 func TestOpaquesAreOutOfTheEnginesReach(t *testing.T) {
+	long.Only(t)
 	table := newOpaqueTable[sentRequest]()
 	now := time.Unix(0, 0)
 	for range maxOutstanding {

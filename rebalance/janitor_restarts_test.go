@@ -55,6 +55,7 @@ func TestARestartedNodeServesAgainAtOnce(t *testing.T) {
 }
 
 func TestARestartedNodeServesAgainIfAnyOneRequestFails(t *testing.T) {
+	long.Only(t)
 	for at, reached := 1, true; reached; at++ {
 		reached = false
 		t.Run(strconv.Itoa(at), func(t *testing.T) {

@@ -266,6 +266,7 @@ func TestAnswersAreLimitedInSize(t *testing.T) {
 }
 
 func TestLargestDocumentsFit(t *testing.T) {
+	long.Only(t)
 	s := newServer(t)
 	c := s.connect()
 	document := make([]byte, 20<<20)

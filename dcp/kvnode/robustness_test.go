@@ -104,6 +104,7 @@ func (s *syncBuffer) String() string {
 
 // A client that does not read its answers is not served further, and does not affect others.
 func TestAClientThatDoesNotReadIsHeldUp(t *testing.T) {
+	long.Only(t)
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	admin.setVBucket(1, mcbp.VBucketActive)

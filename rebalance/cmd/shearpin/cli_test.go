@@ -132,6 +132,7 @@ func TestJSONIsFoundOnCommandLinesThatCannotBeParsed(t *testing.T) {
 }
 
 func TestBadCommandLines(t *testing.T) {
+	long.Only(t)
 	for want, args := range map[string][]string{
 		`--nodes 0: must be between 1 and 64`:                 {"demo", "--nodes", "0"},
 		`--fault boom: must be one of `:                       {"demo", "--fault", "boom"},

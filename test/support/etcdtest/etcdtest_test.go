@@ -1,3 +1,5 @@
+//go:build long
+
 package etcdtest_test
 
 import (

@@ -1,3 +1,5 @@
+//go:build long
+
 package collect
 
 // LimitParts changes the largest size of a part, in bytes.
