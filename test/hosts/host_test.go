@@ -245,8 +245,12 @@ func (s *site) adapt(commands string) string {
 	if !s.cloud {
 		return commands
 	}
-	commands = regexp.MustCompile(`ssh root@(\S+) '(.*)'`).ReplaceAllString(commands, `ssh admin@$1 "sudo sh -c '$2'"`)
-	commands = regexp.MustCompile(`ssh root@(\S+)`).ReplaceAllString(commands, `ssh admin@$1 sudo`)
+	page, err := os.ReadFile("../../docs/tutorial.md")
+	require.NoError(s.t, err)
+	rule := regexp.MustCompile("`([^`]*ssh USER@HOST[^`]*)`").FindSubmatch(page)
+	require.NotNil(s.t, rule, "the tutorial has no rule for sudo")
+	withSudo := strings.NewReplacer("USER", "admin", "HOST", "${1}", "COMMAND", "${2}").Replace(string(rule[1]))
+	commands = regexp.MustCompile(`ssh root@(\S+) ('[^']*'|"[^"]*"|[^;|#\n]*)`).ReplaceAllString(commands, withSudo+" ")
 	commands = regexp.MustCompile(`(scp .*)root@`).ReplaceAllString(commands, `${1}admin@`)
 	return strings.Replace(commands, "shearpin init", "shearpin init --ssh-user admin", 1)
 }

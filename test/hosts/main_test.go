@@ -85,12 +85,14 @@ func runIsolated() (err error) {
 	return isolated.Run()
 }
 
-const lastRelease = "0.6"
+const lastRelease = "0.7"
 
 // firstRelease has the earlier release that a test begins with. It takes long to build, so that is only done if -run selects the test.
 var firstRelease = map[string]string{
-	"TestTheLastReleaseIsRestartedAndUpgraded":   lastRelease,
-	"TestAClusterOfFormat1IsUpgradedAndReplaced": "0.4",
+	"TestTheLastReleaseIsRestartedAndUpgraded":             lastRelease,
+	"TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings": lastRelease,
+	"TestADowngradeThatCannotReadTheStore":                 lastRelease,
+	"TestAClusterOfFormat1IsUpgradedAndReplaced":           "0.4",
 }
 
 // script runs a shell script. Its output is only kept if it fails.
