@@ -7,7 +7,7 @@
 //
 // # How to run
 //
-//	go test -tags long ./test/bench -run '^$' -bench Side -benchtime 9x
+//	go test ./test/bench -run '^$' -bench Side -benchtime 9x
 //
 // One iteration is one round (several for quick work): each world once, in an order that changes from round to round, each in a
 // fresh system and after a garbage collection. -benchtime sets the number of iterations; results from fewer than nine are
@@ -18,7 +18,7 @@
 //
 // For a profile, run one world by itself:
 //
-//	go test -tags long ./test/bench -run '^$' -bench Alone/ours/crash -benchtime 100x -cpuprofile cpu.prof
+//	go test ./test/bench -run '^$' -bench Alone/ours/crash -benchtime 100x -cpuprofile cpu.prof
 //
 // # How to read
 //
@@ -55,7 +55,7 @@
 //
 // # The relay
 //
-//	go test -tags long ./test/bench -run '^$' -bench 'Relay$' -benchtime 9x -timeout 0
+//	go test ./test/bench -run '^$' -bench 'Relay$' -benchtime 9x -timeout 0
 //
 // Documents go from a producer to a consumer, through a mover: our relay; io.Copy, which uses splice between two TCP sockets on
 // Linux; io.Copy without splice, a plain loop with a buffer as large as the relay's, which shows the minimum cost of reading the
@@ -73,7 +73,7 @@
 //
 // # Links
 //
-//	go test -tags long ./test/bench -run '^$' -bench Links -benchtime 1x -timeout 0
+//	go test ./test/bench -run '^$' -bench Links -benchtime 1x -timeout 0
 //
 // These benchmarks run whole replications (links) of package dcp between scripted nodes. The nodes share one separate process,
 // with low priority (nice), because they stand for other machines.
@@ -90,7 +90,7 @@
 //
 // # Moves
 //
-//	go test -tags long ./test/bench -run '^$' -bench Moves -benchtime 5x
+//	go test ./test/bench -run '^$' -bench Moves -benchtime 5x
 //
 // A rebalance of empty vbuckets to a new node, without agents and with them. Everything runs in this process and shares its
 // processors.

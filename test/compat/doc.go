@@ -18,7 +18,7 @@
 //
 // To add a release's exported names, use a worktree of that release:
 //
-//	go test -tags long ./test/compat -run TestExportedNamesAreKept -released ../released
+//	go test ./test/compat -run TestExportedNamesAreKept -released ../released
 //
 // Record sessions with the released command, at least twice, so that whatever differs between runs is left out:
 //

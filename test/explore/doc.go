@@ -20,10 +20,10 @@
 // go test runs the small searches and some random walks, and checks that the most important mistakes about stream ends
 // are found (misread_test.go). Flags run more:
 //
-//	go test -tags long ./test/explore -run TestExploration -v -explore.config=two-faults
-//	go test -tags long ./test/explore -run TestExploration -v -explore.config=large -timeout 0
-//	go test -tags long ./test/explore -run TestRandomWalks -v -explore.walks=100000
-//	go test -tags long ./test/explore -run TestMistakes -v -mistakes 99
+//	go test ./test/explore -run TestExploration -v -explore.config=two-faults
+//	go test ./test/explore -run TestExploration -v -explore.config=large -timeout 0
+//	go test ./test/explore -run TestRandomWalks -v -explore.walks=100000
+//	go test ./test/explore -run TestMistakes -v -mistakes 99
 //
 // The searches visit from 160,000 to 3.7 million states, and take from seconds to a quarter of an hour on two cores. All are exhaustive
 // except "three", which stops at 25 events.

@@ -1,10 +1,6 @@
-// Package long tells tests whether the build tag "long" is set. Without it, expensive suites run a
-// case or two, or not at all, so that "go test ./..." stays quick. .ci/run and .ci/soak set the tag.
-//
-// A test that takes more than a third of a second calls [Only]. A file whose tests are all expensive
-// has the tag as its build constraint. So do all test files of most packages in test/ and of most of
-// the command's internal packages, because linking such a test binary takes one to three seconds.
-// A new test file in those packages needs the constraint too.
+// Package long tells tests whether the build tag "long" is set. Without it, an expensive suite runs only a case or two, so that "go test ./..." stays quick.
+// .ci/run and .ci/soak set the tag. A test that takes more than a third of a second calls [Only]. A file whose tests are all expensive has the tag as its build
+// constraint.
 package long
 
 import (

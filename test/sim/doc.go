@@ -2,7 +2,7 @@
 // processes, clients that write, touch and delete, and between them an in-memory network that is slow, stalls and breaks. A seed determines the
 // faults and their times; hours of simulated time take a second. It has only tests.
 //
-//	go test -tags long ./test/sim -sims 1000 -v
+//	go test ./test/sim -sims 1000 -v
 //
 // runs a thousand simulations; -seed 17 runs only that one. A seed determines the faults, but not the order in which
 // goroutines run in between, so a failure may need a few runs of its seed to show again.

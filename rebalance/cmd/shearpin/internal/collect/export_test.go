@@ -1,5 +1,3 @@
-//go:build long
-
 package collect
 
 // LimitParts changes the largest size of a part, in bytes.

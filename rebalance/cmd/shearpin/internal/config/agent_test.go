@@ -1,5 +1,3 @@
-//go:build long
-
 package config_test
 
 import (
