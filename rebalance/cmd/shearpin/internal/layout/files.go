@@ -17,7 +17,7 @@ const (
 	// ReadToken lets Prometheus read the metrics of managers and agents.
 	ReadToken = "read.token"
 	// SoleMember, in the private folder, has the configurations for the part of a [Recovery] in
-	// which the survivor is the only member of etcd.
+	// which the survivor is the only member of etcd. It was added in 0.6.
 	SoleMember = "alone"
 )
 
@@ -101,6 +101,7 @@ func CopyFile(from, to string, mode fs.FileMode) error {
 }
 
 // ProgressFolder is the folder, inside the private one, in which unfinished rolling work leaves files as marks.
+// It was added in 0.6, and its file "command" in 0.7.
 const ProgressFolder = "rolling"
 
 // Progress returns the folder with the marks of unfinished rolling work.

@@ -8,6 +8,7 @@ import (
 // Several operators may have copies of a folder, so the machines record which is current. A plan adds a line with a random ID to the folder's history before
 // it changes the first machine, and another when it has finished. Each time it gives the history to all machines that are up. A folder descends from the
 // cluster's last change if it has the last line of each machine. None of this needs a leader or a quorum.
+// Releases before 0.7 keep no history, either in the folder or in /var/lib/shearpin-machines.
 const (
 	History = "history"
 	// Rebuilt marks a private folder that was rebuilt from the machines' files. It takes their history, instead of being compared with it.

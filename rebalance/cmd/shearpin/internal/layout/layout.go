@@ -30,7 +30,7 @@ type Cluster struct {
 	// Daemon is the path of the engine's executable on the machines, and Bucket the name of the first bucket.
 	Daemon string `json:"daemon"`
 	Bucket string `json:"bucket"`
-	// BucketSettings are only used for the configurations of new managers. Earlier releases ignore them.
+	// BucketSettings are only used for the configurations of new managers. Releases before 0.6 ignore them.
 	BucketSettings BucketSettings `json:"bucket_settings,omitzero"`
 	// User is the login of managers and agents on all engines.
 	User string `json:"user"`

@@ -14,6 +14,7 @@ import (
 )
 
 // undo, in the private folder, has copies of the folder from before it was prepared for a plan. The plan deletes them before it changes a machine.
+// The copies are tar archives, and were added in 0.7.
 const undo = "undo"
 
 // Snapshot names such a copy.
