@@ -16,7 +16,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // anywhere runs f in one of its callbacks. The other callbacks lead there, and then end normally or with boom.
@@ -135,7 +134,6 @@ var crashes = map[string]func(){"panic": func() { panic(errBoom) }, "goexit": ru
 // per call, the name free, nothing lingering, and the system keeps running. In half of the rounds the process is killed
 // as well.
 func TestCrashesUnderAttack(t *testing.T) {
-	long.Only(t)
 	for _, where := range callbackPlaces {
 		for how, crash := range crashes {
 			t.Run(where+"/"+how, func(t *testing.T) {

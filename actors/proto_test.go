@@ -16,7 +16,6 @@ import (
 
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // program is written on Proto.Actor. It runs in virtual time, so a timeout that is not waited for proves that none was needed.
@@ -163,7 +162,6 @@ func TestARequestOfProtoActorGetsTheExitReasonAtOnce(t *testing.T) {
 }
 
 func TestWatchesAndRequestsThatRaceWithTheDeath(t *testing.T) {
-	long.Only(t)
 	inProgram(t, func(t *testing.T, p *program) {
 		watcher, log := p.spawn()
 		began := time.Now()
@@ -276,7 +274,6 @@ func TestCrashesAppearOnTheEventStream(t *testing.T) {
 }
 
 func TestTheBridgeKeepsBoundedMemory(t *testing.T) {
-	long.Only(t)
 	inProgram(t, func(t *testing.T, p *program) {
 		events, blocked := p.events(), make(chan struct{})
 		p.EventStream.Subscribe(func(any) { <-blocked })
@@ -395,7 +392,6 @@ func (blocked) SendSystemMessage(*actor.PID, any) {}
 func (blocked) Stop(*actor.PID)                   {}
 
 func TestAnswersThatPileUpBecomeDeadLetters(t *testing.T) {
-	long.Only(t)
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, _ := p.echo()
 		events, asker := p.events(), make(blocked)

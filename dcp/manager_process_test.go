@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/actors/actortest"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // A cancelled call may still be in the mailbox, so it must not share its arguments with the caller.
@@ -111,7 +110,6 @@ func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 // Frames of its stream count as progress and may never stop. The caller gets an answer all the same. Nobody knows what
 // became of the connection's streams, so it is replaced.
 func TestATakeoverThatMovesForEverIsGivenUp(t *testing.T) {
-	long.Only(t)
 	onStage(t, func(s *stage) { s.limit = 4 * time.Hour }, func(s *stage) {
 		s.up(0)
 		done := s.takeover(3)

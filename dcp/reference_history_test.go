@@ -19,7 +19,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kv"
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/dcp/relay"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // Bugs that systems like this have had, by their number in test/arch/testdata/history.txt.
@@ -393,7 +392,6 @@ func TestHistory_9_CallsTimeOutIfTheConsumersHandshakeHangs(t *testing.T) {
 
 // No. 9: a stop does not wait for a handshake either.
 func TestHistory_9_AStopDoesNotWaitForAHandshake(t *testing.T) {
-	long.Only(t)
 	for _, node := range []string{"n0", "n1"} {
 		for name, stop := range map[string]func(*stage) error{
 			"Shut": func(s *stage) error { return s.manager.Shut(s.ctx) },

@@ -12,13 +12,11 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // If a peer sends requests without reading, the node waits instead of buffering more, even on a DCP connection, where
 // another goroutine writes.
 func TestWhatWaitsForASlowPeerIsBounded(t *testing.T) {
-	long.Only(t)
 	n, b := startInside(t, mcbp.VBucketActive)
 	const size, requests = 256 << 10, 200
 	_, status := b.vb(1).write(mcbp.OpSet, &item{key: "\x00k", value: make([]byte, size)}, 0, time.Now())
@@ -223,7 +221,6 @@ func (a *again) Closed() {}
 
 // A fault that repeats a frame cannot fill the node's memory with answers.
 func TestAnswersToAFrameThatIsRepeatedAreBounded(t *testing.T) {
-	long.Only(t)
 	const times, size = 300, 64 << 10
 	faults := &again{times: times}
 	n, _ := startInside(t, mcbp.VBucketActive, func(o *Options) { o.Faults = faults })

@@ -15,7 +15,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode/internal/disk"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // diskBucket is a bucket with a disk, but without a node.
@@ -108,7 +107,6 @@ func TestFullDisksAreKnownByTheirErrors(t *testing.T) {
 
 // A transaction takes many vbuckets, up to a limit.
 func TestATransactionIsOfAFewMegabytes(t *testing.T) {
-	long.Only(t)
 	b := diskBucket(t)
 	b.node.pace.set(DiskStalled)
 	for vb := range uint16(8) {

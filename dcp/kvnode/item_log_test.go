@@ -130,7 +130,6 @@ func (m *logModel) check(t *rapid.T) {
 
 // The log, compared with an obvious and slow implementation.
 func TestItemLogAgainstAModel(t *testing.T) {
-	long.Only(t)
 	rapid.Check(t, func(t *rapid.T) {
 		m := &logModel{}
 		t.Repeat(map[string]func(*rapid.T){

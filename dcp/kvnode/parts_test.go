@@ -14,11 +14,9 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 func TestReaderCutsFrames(t *testing.T) {
-	long.Only(t)
 	small := (&mcbp.Packet{Opcode: mcbp.OpNoop}).Frame()
 	large := (&mcbp.Packet{Opcode: mcbp.OpSet, Value: bytes.Repeat([]byte("v"), 5*readBufferSize)}).Frame()
 	stream := bytes.Join([][]byte{small, large, small, small}, nil)

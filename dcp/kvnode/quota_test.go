@@ -12,7 +12,6 @@ import (
 
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // smallBucket creates and selects a bucket with that quota, in bytes.
@@ -166,7 +165,6 @@ func TestAProducerThatOverrunsAFullReplicaLosesItsConnection(t *testing.T) {
 
 // Abort marks count like documents, whether there was a prepare or not.
 func TestAbortsThatOverrunAFullReplicaLoseTheConnection(t *testing.T) {
-	long.Only(t)
 	_, c, opaque, send := fullReplica(t)
 	for seqno := range uint64(22) { // all but half a MiB of what may be stored
 		send(seqno+1, fmt.Sprint("k", seqno), 1<<20)

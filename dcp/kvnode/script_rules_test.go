@@ -14,7 +14,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/kvnode"
 	"github.com/shearpin/shearpin/dcp/kvnode/fault"
 	"github.com/shearpin/shearpin/dcp/mcbp"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // victim is the name of the connection that the tests' rules match.
@@ -304,7 +303,6 @@ func TestWaitingForAFaultEnds(t *testing.T) {
 
 // Memory is bounded: for old strikes, and for requests that are never answered.
 func TestAScriptKeepsALimitedMemory(t *testing.T) {
-	long.Only(t)
 	const many = 10_000
 	s := stageFor(t)
 	f := s.add(fault.Rule{Match: received(aSet), Do: fault.NoAnswer{}})

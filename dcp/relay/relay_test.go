@@ -85,7 +85,6 @@ func TestFramesOfAllSizesPassOverTCP(t *testing.T) {
 }
 
 func TestHugeFrameStreamsThrough(t *testing.T) {
-	long.Only(t)
 	for name, dial := range map[string]func(testing.TB) (net.Conn, net.Conn){"pipe": pipe, "tcp": tcp} {
 		t.Run(name, func(t *testing.T) {
 			g := start(t, dial, relay.Config{})

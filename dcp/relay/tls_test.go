@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/shearpin/shearpin/dcp/relay"
-	"github.com/shearpin/shearpin/test/long"
 )
 
 // withAndWithoutBatches runs a test in virtual time, on TLS connections with and without [relay.UnderTLS].
@@ -99,7 +98,6 @@ func TestOneSystemCallCarriesManyTLSRecords(t *testing.T) {
 }
 
 func TestPartialTLSRecordHoldsBackNoFramesAndSurvivesAPause(t *testing.T) {
-	long.Only(t)
 	for cut := 1; cut < 40; cut += 4 {
 		synctest.Test(t, func(t *testing.T) {
 			g := startTapped(t)

@@ -23,7 +23,6 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 	"github.com/shearpin/shearpin/rebalance/client"
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/config"
-	"github.com/shearpin/shearpin/test/long"
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
@@ -54,7 +53,6 @@ func collected(t *testing.T, args ...string) (files map[string]string, said stri
 
 // A bug report goes to strangers. It must have no secret, even one that was typed in the wrong place.
 func TestABugReportHasNoSecrets(t *testing.T) {
-	long.Only(t)
 	const (
 		password, wrongPassword = `node-pä"ss<word>`, "misplaced-password"
 		token, reader           = "0123456789-admin-token", "0123456789-reader-token"

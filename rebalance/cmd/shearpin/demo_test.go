@@ -133,7 +133,6 @@ func TestHoldLetsAnyClientCheckEveryAcknowledgedWrite(t *testing.T) {
 }
 
 func TestFirstInterruptStopsCleanly(t *testing.T) {
-	long.Only(t)
 	s := start("loading documents: 0 of", "demo", "--json", "--docs", "2000000", "--vbuckets", "8")
 	s.reached(t)
 	s.signals <- os.Interrupt
