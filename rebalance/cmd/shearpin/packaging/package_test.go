@@ -120,6 +120,15 @@ func TestThePackageLeavesNothingBehind(t *testing.T) {
 	assert.Subset(t, files(), []string{"etc/shearpin/cluster.yaml", "var/lib/shearpin/shearpin.db"}, "what is not the package's stays")
 }
 
+// needrestart evaluates the file, and skips the services that match a pattern whose value is false.
+func TestNeedrestartLeavesEnginesAndEtcdAlone(t *testing.T) {
+	const skipped = `defined do shift or die; $rules = $nrconf{override_rc};
+		for $unit (@ARGV) { print "$unit " if grep { $unit =~ /$_/ && !$rules->{$_} } keys %$rules }`
+	assert.Equal(t, "shearpin-engine.service shearpin-etcd.service ",
+		run(t, "perl", "-e", skipped, packaged(t, "etc/needrestart/conf.d/shearpin.conf"),
+			"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service"))
+}
+
 func TestSystemdAcceptsTheUnits(t *testing.T) {
 	for _, name := range []string{
 		"shearpin.service", "shearpin-agent.service", "shearpin-engine.service", "shearpin-etcd.service", "shearpin-backup@.service", "shearpin-backup.service",

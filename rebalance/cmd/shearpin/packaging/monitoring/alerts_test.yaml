@@ -360,6 +360,18 @@ tests:
               description: It is down, full, or belongs to another etcd cluster. shearpin status says which.
               runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
   - input_series:
+      - {series: 'shearpin_stray_managers', values: 0x30 1x60}
+    alert_rule_test:
+      - {alertname: ShearpinStrayManager, eval_time: 33m}
+      - alertname: ShearpinStrayManager
+        eval_time: 37m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: A retired or unlisted manager is running
+              description: Stop and disable the services on its machine. shearpin status says which.
+              runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#several-managers
+  - input_series:
       - {series: 'shearpin_lost_machines_answering', values: 0x30 1x60}
     alert_rule_test:
       - {alertname: ShearpinLostMachineAnswers, eval_time: 29m}

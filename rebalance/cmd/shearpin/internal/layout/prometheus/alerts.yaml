@@ -295,6 +295,14 @@ groups:
           summary: A standby is missing or not fit to lead
           description: The leader may have no successor. shearpin status says more.
           runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#trouble
+      - alert: ShearpinStrayManager
+        expr: shearpin_stray_managers > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A retired or unlisted manager is running
+          description: Stop and disable the services on its machine. shearpin status says which.
+          runbook_url: https://github.com/shearpin/shearpin/blob/main/docs/managers.md#several-managers
       - alert: ShearpinEtcdFailing
         expr: shearpin_etcd_members_failing > 0
         for: 5m
