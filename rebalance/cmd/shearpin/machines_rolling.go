@@ -34,6 +34,7 @@ type (
 		Run     string `placeholder:"COMMAND" help:"A shell command to run as root on each machine while its engine is stopped. It runs to its end even if the connection is lost."`
 		Reboot  bool   `help:"Reboot each machine, after --run, instead of only restarting its engine."`
 		InPlace bool   `help:"Don't hand over a node's vbuckets first. Clients can't use them while it restarts."`
+		Abandon bool   `help:"Give up any operator's unfinished restart or upgrade: bring back the node that is out, and restart no other."`
 	}
 	machinesUpgradeCommand struct {
 		rollingFlags
@@ -54,7 +55,11 @@ func (f *rollingFlags) validate() error {
 }
 
 func (c *machinesRestartCommand) run(s streams) int {
+	if c.Abandon && (c.Run != "" || c.Reboot || c.InPlace) {
+		return fail(errors.New("--abandon can't be combined with --run, --reboot or --in-place"), exitUsage, s)
+	}
 	work := deploy.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, AddBackTimeout: min(c.Timeout, longestAddBack)}
+	work.Abandon = c.Abandon
 	return c.locked(s, func() int { return c.roll(work, s) })
 }
 
@@ -79,7 +84,7 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	if !f.Script { // with an outdated folder, the managers would be the wrong ones to ask
-		if exit := f.runPlan(deploy.For(cluster, f.Folder).CheckPlan(), s); exit != exitComplete {
+		if exit := f.runPlan(deploy.For(cluster, f.Folder).ProgressPlan(), s); exit != exitComplete {
 			return exit
 		}
 	}
@@ -108,6 +113,9 @@ func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
 
 // rollingPlan checks the work against the running cluster, and returns its plan with notes on what clients will notice.
 func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, status client.Status) (*deploy.Plan, error) {
+	if work.Abandon {
+		return deploy.For(cluster, dir).AbandonPlan(work), nil
+	}
 	if work.StoreTooNew {
 		plan := deploy.For(cluster, dir).RollingPlan(work)
 		plan.Notes = append(plan.Notes, "The installed release can't read the store, so there is no backup, and no wait between machines.")

@@ -249,6 +249,9 @@ func (c Planner) changeManagers(p *Plan) {
 		return
 	}
 	for _, h := range c.ManagerHosts() {
+		if c.HasEtcd(h) {
+			p.add("Tell "+h.Name+" which managers are retired", on(h, "retire_managers").reading(locally("retired_certificates")))
+		}
 		p.add("Update the lists of nodes and managers on "+h.Name, withFiles(c.dir, h, "list_managers", strings.Join(c.Change.Nodes(), " ")))
 	}
 	for _, h := range slices.Concat(c.Named(c.Change.Promoted), c.StayingManagers()) { // new ones first, so that one can take over

@@ -126,7 +126,8 @@ func (p *Plan) Remind(dir string) {
 		if command, _ := os.ReadFile(filepath.Join(layout.Progress(dir), "command")); len(command) > 0 { // 0.6 doesn't write the file
 			how = "with: " + printable.Text(string(command))
 		}
-		p.Notes = append(p.Notes, "warning: a rolling restart or upgrade is unfinished. Finish it "+how)
+		p.Notes = append(p.Notes,
+			"warning: a rolling restart or upgrade is unfinished, unless another operator has completed it. Finish it "+how)
 	}
 }
 

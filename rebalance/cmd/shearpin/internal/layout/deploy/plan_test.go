@@ -74,7 +74,7 @@ func fakePrograms(t *testing.T, scripts map[string]string) {
 // echoingSSH is a script for ssh that prints the login and the step's command. before runs for each step.
 func echoingSSH(before string) string {
 	return `shift $(($# - 6)); echo shearpin-output-follows; eval "set -- $5 $6"
-		case $5 in *'; hold_lock '*) echo shearpin-is-locked ;; *'; true' | *'; require_lock' | *show_history | *check_unrecorded\ \"*) ;;
+		case $5 in *'; hold_lock '*) echo shearpin-is-locked ;; *'; true' | *'; require_lock' | *show_history | *show_marks | *'; lock; keep_marks '* | *check_unrecorded\ \"*) ;;
 		*) ` + before + `printf '%s\n' "$1 ${5##*; lock; }"; esac`
 }
 

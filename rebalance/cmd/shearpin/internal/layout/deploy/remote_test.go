@@ -102,7 +102,7 @@ func TestTheOperatorsCommandOutlivesItsConnection(t *testing.T) {
 	inDirectories(t)
 	require.NoError(t, exec.CommandContext(t.Context(), "mkfifo", "started", "proceed").Run())
 	const command = `echo before; echo > $MACHINES/started; read -r line < $MACHINES/proceed; echo after; echo >> runs; exit $line`
-	attempt := "run_command marks/attempt a '" + command + "'"
+	attempt := "use_folder cluster; run_command n0 a n0.attempt.1 '" + command + "'"
 	script(t, "attempt.sh", attempt)
 	runs := func() int {
 		text, err := os.ReadFile("a/runs")

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
@@ -22,6 +23,8 @@ type Rolling struct {
 	Command string
 	// Reboot restarts the whole machine. InPlace keeps the node in the map meanwhile.
 	Reboot, InPlace bool
+	// Abandon ends unfinished work instead: see [Planner.AbandonPlan].
+	Abandon bool
 
 	// Program is the path of this program, which talks to the managers, because the machines may have an earlier release.
 	Program string
@@ -29,7 +32,7 @@ type Rolling struct {
 	Timeout, AddBackTimeout time.Duration
 	// Leader is the name of the leading manager's host, if it is known.
 	Leader string
-	// Marks are the names of the files in the [layout.Progress] folder.
+	// Marks are the names of the files in the [layout.Progress] folder, after [Planner.ProgressPlan].
 	Marks []string
 }
 
@@ -94,10 +97,13 @@ func (c Planner) RollingPlan(work Rolling) *Plan {
 	c.claim(&r.Plan, nil, nil)
 	r.Steps[0].Run = "repeat=" + advice.Word(r.repeatCommand()) + "; " + r.Steps[0].Run // for mark in operator/rolling.sh
 	todo, done := r.remaining(c.Hosts)
+	r.add("Ask the machines for unfinished work", c.fetchMarks())
+	r.checkOrder(todo, done)
 	if len(done) > 0 {
-		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, delete %s.", advice.And(layout.Names(done)), layout.Progress(c.dir)))
+		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, first run: %s",
+			advice.And(layout.Names(done)), layout.CommandLine("restart --abandon")))
 	}
-	for _, h := range todo {
+	for _, h := range slices.Concat(todo, done) {
 		if !slices.Contains(r.Marks, begun(h)) { // a host that was interrupted may still be rebooting
 			r.requireUp("every machine has to take its turn", h)
 		}
@@ -106,7 +112,7 @@ func (c Planner) RollingPlan(work Rolling) *Plan {
 		r.checkRelease(c.Hosts[0])
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
 		backup := r.shearpin("store backup " + privatePath(c.dir, "store.\"$(date +%Y%m%d-%H%M%S)\".backup"))
-		r.add("Back up the store", locally(r.wait("--idle")+";", backup+";", r.set(mark)), r.lacks(mark))
+		r.add("Back up the store", locally(r.wait("--idle")+";", backup+"; copy_mark", mark), r.lacks(mark))
 	}
 	for _, h := range todo {
 		if r.Package != "" {
@@ -118,8 +124,55 @@ func (c Planner) RollingPlan(work Rolling) *Plan {
 	if !r.Force { // or there may be no leader to wait for
 		r.settle()
 	}
-	r.add("Record that all machines are done", locally("rm -rf", privatePath(c.dir, layout.ProgressFolder)+"; echo All machines are done."))
+	r.add("Record that all machines are done", locally(c.clearMarks()+"; echo All machines are done."))
 	return &r.Plan
+}
+
+// ProgressPlan checks that the folder is up to date, and copies the machines' marks into it.
+func (c Planner) ProgressPlan() *Plan {
+	p := c.CheckPlan()
+	p.Steps[0].Run += "; " + c.fetchMarks().Run
+	return p
+}
+
+// AbandonPlan brings back the node that unfinished work has taken out, and forgets that work. It
+// undoes nothing on the machines that are done.
+func (c Planner) AbandonPlan(work Rolling) *Plan {
+	r := &roller{Rolling: work, dir: c.dir}
+	c.claim(&r.Plan, nil, nil)
+	r.add("Ask the machines for unfinished work", c.fetchMarks())
+	for _, h := range c.Hosts {
+		start := on(h, "systemctl start shearpin-engine").shell()
+		r.add(h.Name+": start the engine, add it back, and rebalance", locally(start+";", r.addBack(h)+";", r.rebalanceWhenUp()),
+			Condition{locally("test -e", r.path(begun(h))), "its restart was interrupted"}, isUp(h))
+	}
+	r.add("Forget which machines are done", locally(c.clearMarks()))
+	return &r.Plan
+}
+
+func (c Planner) fetchMarks() Command {
+	fetches := layout.Texts(c.Hosts, func(h layout.Host) string { return "fetch_marks " + h.Name + " " + h.Address + ";" })
+	return locally(slices.Concat(fetches, []string{"tidy_marks"}, layout.Names(c.Hosts))...)
+}
+
+func (c Planner) clearMarks() string {
+	return "clear_marks " + strings.Join(layout.Texts(c.Hosts, func(h layout.Host) string { return h.Address }), " ")
+}
+
+// checkOrder stops a plan that was made from outdated marks. It would leave out a machine, or wait
+// for a node that only a later step brings back.
+func (r *roller) checkOrder(todo, done []layout.Host) {
+	isDone := func(h layout.Host) string { return "test -e " + r.path(r.mark(h.Name+".done")) }
+	tests := layout.Texts(done, isDone)
+	for i, h := range todo {
+		if i > 0 && !slices.Contains(r.Marks, begun(h)) {
+			tests = append(tests, r.lacks(begun(h)).Run+" || "+isDone(todo[i-1]))
+		}
+	}
+	if len(tests) > 0 {
+		r.require("Check that the plan matches the machines' progress", locally(strings.Join(tests, "; ")),
+			"Another run has worked on the machines. Make a new plan, with: "+r.repeatCommand())
+	}
 }
 
 func (r *roller) upgrade(h layout.Host) {
@@ -128,13 +181,13 @@ func (r *roller) upgrade(h layout.Host) {
 		r.settle(r.lacks(done))
 	}
 	install := on(h, "upgrade").reading(locally("cat", shellPath(r.Package)))
-	r.add(h.Name+": install the package, and restart Shearpin", locally(r.forget(h)+";", install.shell()+";", r.set(done)), r.lacks(done))
+	r.add(h.Name+": install the package, and restart Shearpin", locally(r.forget(h)+";", install.shell()+";", r.set(h, done)), r.lacks(done))
 }
 
 func (r *roller) restart(h layout.Host) {
 	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
 	before, after := r.lacks(restarted), r.lacks(done)
-	begin := r.forget(h) + "; " + r.set(begun(h))
+	begin := r.forget(h) + "; " + r.set(h, begun(h))
 	r.settle(before, r.lacks(begun(h)))
 	// A repeated run skips that wait, because this node may be out. So the next step checks the cluster again.
 	if r.InPlace {
@@ -144,19 +197,28 @@ func (r *roller) restart(h layout.Host) {
 		r.add(h.Name+": hand over its vbuckets", locally(begin+"; confirm_lock;", r.shearpin("machines hand-over "+h.Name+" --timeout "+r.Timeout.String())), before)
 	}
 	if r.Command != "" {
-		r.require(h.Name+": stop the engine, and run the command", locally("run_command", r.path(r.mark(h.Name+".attempt")), h.Address, advice.Word(r.Command)),
+		r.require(h.Name+": stop the engine, and run the command",
+			locally("run_command", h.Name, h.Address, r.mark(h.Name+".attempt"), advice.Word(r.Command)),
 			"The engine of "+h.Name+" stays stopped until you continue, with this command or a corrected one.", before)
 	}
 	if r.Reboot {
-		r.add(h.Name+": reboot", locally(on(h, "reboot_soon").shell()+";", r.set(restarted)), before)
+		r.add(h.Name+": reboot", locally(r.set(h, restarted), "reboot_soon"), before)
 		r.add(h.Name+": wait until it has booted", locally("await_boot", h.Address, fmt.Sprintf("%.0f", r.Timeout.Seconds())), after)
 	} else {
-		r.add(h.Name+": restart the engine", locally(on(h, "systemctl restart shearpin-engine").shell()+";", r.set(restarted)), before)
+		r.add(h.Name+": restart the engine", locally(r.set(h, restarted), "'systemctl restart shearpin-engine'"), before)
 	}
 	// Even a node that restarts in place may have been failed over, automatically.
-	r.add(h.Name+": add it back",
-		locally(r.wait("--idle --managers")+"; confirm_lock;", r.shearpin("add-back "+h.Name+" --while-loading --timeout "+r.AddBackTimeout.String())), after)
-	r.add(h.Name+": rebalance", locally(r.wait("--idle --up")+"; confirm_lock;", r.shearpin("rebalance")+"; rm -f", r.path(begun(h))+";", r.set(done)), after)
+	r.add(h.Name+": add it back", locally(r.addBack(h)), after)
+	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begun(h))+";", r.set(h, done)), after)
+}
+
+func (r *roller) addBack(h layout.Host) string {
+	addBack := r.shearpin("add-back " + h.Name + " --while-loading --timeout " + r.AddBackTimeout.String())
+	return r.wait("--idle --managers") + "; confirm_lock; " + addBack
+}
+
+func (r *roller) rebalanceWhenUp() string {
+	return r.wait("--idle --up") + "; confirm_lock; " + r.shearpin("rebalance")
 }
 
 func (r *roller) settle(conditions ...Condition) {
@@ -173,7 +235,9 @@ func (r *roller) wait(flags string) string {
 
 func (r *roller) path(mark string) string { return privatePath(r.dir, layout.ProgressFolder+"/"+mark) }
 
-func (r *roller) set(mark string) string { return "mark " + r.path(mark) }
+func (r *roller) set(h layout.Host, mark string) string {
+	return "mark " + h.Name + " " + h.Address + " " + mark
+}
 
 // forget removes the marks that other work has left for a host, because this work may undo it, as a rollback does.
 func (r *roller) forget(h layout.Host) string {

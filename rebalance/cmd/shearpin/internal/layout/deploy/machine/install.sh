@@ -87,6 +87,7 @@ clear_machine() {
   for folder in /var/lib/shearpin /var/lib/shearpin-etcd /var/lib/shearpin-agent /var/lib/shearpin-engine /etc/shearpin; do
     set_aside "$folder"
   done
+  rm -f "$records/rolling"
   echo "$1 is retired. Its old files are in /etc/shearpin/.retired.* and /var/lib/shearpin*/.retired.*"
 }
 

@@ -88,3 +88,15 @@ take_store() {
   sync "$files/shearpin.db"
   [ -e /var/lib/shearpin/shearpin.db ] || mv "$files/shearpin.db" /var/lib/shearpin
 }
+
+# retire_managers adds the certificates on standard input to those of the retired managers, each once.
+retire_managers() {
+  make_scratch /etc/shearpin
+  list=retired-managers.pem
+  { [ ! -e "$list" ] || cat "$list"; cat; } > "$files/all"
+  awk '{ pem = pem $0 "\n" } /^-----END/ { if (!seen[pem]++) printf "%s", pem; pem = "" }' "$files/all" > "$files/$list"
+  [ -s "$files/$list" ] || return 0
+  share "$files"
+  sync "$files/$list"
+  mv "$files/$list" .
+}

@@ -1,5 +1,15 @@
 # Rolling restarts.
 
+# operator/rolling.sh describes the marks.
+show_marks() { [ ! -e "$records/rolling" ] || cat "$records/rolling"; }
+keep_marks() {
+  make_records
+  printf '%s\n' "$1" > "$records/rolling.new"
+  sync "$records/rolling.new"
+  mv "$records/rolling.new" "$records/rolling"
+  sync "$records"
+}
+
 # run_detached ID COMMAND runs a command once for each ID, and prints its output. The command outlives
 # the connection, and keeps the lock until it ends; a daemon that it starts doesn't. The status is 3
 # if the command has failed.
@@ -13,8 +23,13 @@ run_detached() {
     rm -f "$records"/command.*
     : > "$log"
     cd
-    # shellcheck disable=SC2016 # the inner shell expands its arguments
-    setsid sh -c 'sh -ec "$1" 9<&-; echo $? > "$2"; sync "$2"' sh "$2" "$result" < /dev/null >> "$log" 2>&1 &
+    # With KillUserProcesses=yes, only a scope of its own outlives the login. The script is not an
+    # argument, in which some versions of systemd-run would expand variables.
+    shearpin_command=$2 shearpin_result=$result setsid systemd-run --quiet --scope sh >> "$log" 2>&1 << 'SCRIPT' &
+      sh -ec "$shearpin_command" < /dev/null 9<&-
+      echo $? > "$shearpin_result"
+      sync "$shearpin_result"
+SCRIPT
     exec 9<&-
     tail -n +1 -f --pid $! "$log" &
     wait

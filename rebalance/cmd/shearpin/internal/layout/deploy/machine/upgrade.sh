@@ -29,7 +29,7 @@ is_store_too_new() {
 # upgrade holds its output back, so that a lost connection can't interrupt dpkg.
 upgrade() {
   receive_package
-  said=$(dpkg --install "$package" 2>&1) || fail "$said"
+  systemd-run --quiet --scope dpkg --force-confold --install "$package" > "$files/log" 2>&1 || fail "$(cat "$files/log")"
   systemctl try-restart shearpin-agent shearpin
   shearpin --version
 }

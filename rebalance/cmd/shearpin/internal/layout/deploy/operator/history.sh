@@ -111,3 +111,8 @@ update_copies() {
 }
 
 remove_atomically() { mv "$1" "$1.done"; rm -r "$1.done"; }
+
+# retired_certificates prints the certificates of all managers that the folder has retired.
+retired_certificates() {
+  for file in "$kept"/retired/*/manager.pem; do [ ! -e "$file" ] || cat "$file"; done
+}

@@ -1,13 +1,67 @@
 # Rolling restarts and upgrades.
 
-# mark FILE records the progress of rolling work, and the command that continues it.
-mark() { mkdir -p "${1%/*}"; printf %s "$repeat" > "${1%/*}/command"; : > "$1"; }
+# Each machine keeps the marks of its own progress, so that any operator can continue. Its record has
+# a line for each mark, with the name and any content, then an empty line, and then the command that
+# continues the work. The folder has a copy, with a file for each mark, which the steps test.
 
-# run_command MARK ADDRESS COMMAND runs the operator's command. The file MARK names the attempt, so
-# that a repeat gets its result. A failure that has been reported ends the attempt.
+# for_marks HOST COMMAND... runs a command with the file of each of a host's marks.
+for_marks() {
+  stem=$kept/rolling/$1
+  shift
+  for file in "$stem".begun "$stem".attempt.* "$stem".restarted.* "$stem".done.*; do
+    [ ! -e "$file" ] || "$@" "$file"
+  done
+}
+print_mark() { echo "${1##*/} $(cat "$1")"; }
+
+# copy_mark MARK [CONTENT] sets a mark in the folder only.
+copy_mark() { mkdir -p "$kept/rolling"; printf %s "$2" > "$kept/rolling/$1"; }
+
+# mark HOST ADDRESS MARK [COMMAND] sets a mark. A command that comes with it runs first, in the same
+# login, because there may be no other before a reboot.
+mark() {
+  on "$2" "${4:+$4; }keep_marks $(quote "$(for_marks "$1" print_mark; printf '%s\n\n%s' "$3" "$repeat")")"
+  copy_mark "$3"
+  copy_mark command "$repeat"
+}
+
+# fetch_marks HOST ADDRESS replaces the folder's copy, unless the machine is down or has no record.
+# Before 0.8, only the folder had marks.
+fetch_marks() {
+  is_up "$2" || return 0
+  marks=$(on "$2" show_marks)
+  [ -n "$marks" ] || return 0
+  for_marks "$1" rm
+  printf '%s\n' "$marks" | while read -r name content; do
+    case $name in
+      '') copy_mark command "$(cat)" ;;
+      */*) ;;
+      "$1".*) copy_mark "$name" "$content" ;;
+    esac
+  done
+}
+
+# tidy_marks HOST... removes what is left of work that another operator has finished.
+tidy_marks() { [ -n "$(for host; do for_marks "$host" echo; done)" ] || rm -rf "$kept/rolling"; }
+
+# clear_marks ADDRESS... ignores interruptions, because a repeat would do the cleared machines again.
+clear_marks() {
+  trap '' INT TERM
+  for address; do
+    if up_or_skipped "$address"; then on "$address" 'keep_marks none'; fi
+  done
+  rm -rf "$kept/rolling"
+}
+
+# run_command HOST ADDRESS MARK COMMAND runs the operator's command. The content of the mark names the
+# attempt, so that a repeat gets its result. A failure that has been reported ends the attempt.
 run_command() {
-  [ -s "$1" ] || { mark "$1"; new_id > "$1"; }
-  on "$2" "systemctl stop shearpin-engine; run_detached $(cat "$1") $(quote "$3")" || { [ $? != 3 ] || rm "$1"; exit 1; }
+  [ -s "$kept/rolling/$3" ] || copy_mark "$3" "$(new_id)"
+  mark "$1" "$2" "$1.begun"
+  on "$2" "systemctl stop shearpin-engine; run_detached $(quote "$(cat "$kept/rolling/$3")") $(quote "$4")" || {
+    [ $? != 3 ] || { rm "$kept/rolling/$3"; mark "$1" "$2" "$1.begun"; }
+    exit 1
+  }
 }
 
 # await_boot ADDRESS SECONDS waits for the reboot that reboot_soon has scheduled, which also ends
