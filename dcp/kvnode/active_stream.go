@@ -145,7 +145,7 @@ func (s *activeStream) advance() (again bool) {
 		return false
 	}
 	if len(s.queue) == 0 && (s.captured >= s.request.End || !s.capture()) {
-		return s.caughtUp()
+		return s.ending() || s.caughtUp()
 	}
 	s.sendItems()
 	return true
@@ -157,6 +157,12 @@ func (s *activeStream) advance() (again bool) {
 func (s *activeStream) capture() bool {
 	v := s.vb
 	v.mu.Lock()
+	if s.captured > 0 && s.captured < v.purged && s.request.Flags&mcbp.StreamFlagIgnorePurged == 0 {
+		v.mu.Unlock()
+		v.removeStream(s)
+		s.end(mcbp.EndRollback)
+		return false
+	}
 	disk := v.outOfMemory(s.captured)
 	s.queue = v.items.since(s.buffer[:0], s.captured)
 	high := v.high
@@ -554,7 +560,7 @@ func (b *backfill) sent() {
 // mu.
 func (v *vbucket) outOfMemory(seqno uint64) bool {
 	limit := v.bucket.node.opts.CheckpointItems
-	return v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit
+	return seqno < v.purged || v.high > seqno && v.high-seqno > uint64(limit) && v.items.countSince(seqno, limit+1) > limit
 }
 
 // estimate is the answer to dcp-vbtakeover for a live stream. The number is meaningless while the items are not

@@ -63,6 +63,7 @@ type bucket struct {
 	values atomic.Pointer[parameterValues]
 
 	operations operations
+	reclaimer  reclaimer
 
 	// admin serialises commands that create, change and delete vbuckets.
 	admin sync.Mutex
@@ -307,7 +308,7 @@ type documentSettings struct {
 	MaxItem int `json:"max_item_size,omitempty"`
 	// FullEviction only matters for snapshots and for misses in a degraded bucket: the node keeps all documents in memory anyway.
 	FullEviction bool `json:"full_eviction,omitempty"`
-	// FullPolicy is what an engine would do when an ephemeral bucket is full. The node only reports it, and always refuses writes.
+	// FullPolicy is what an ephemeral bucket does when it is full.
 	FullPolicy string `json:"-"`
 	// DurableCopies is the most copies, the active included, that a chain may have for durable writes; 0 for no limit. As in
 	// engines, each CREATE_BUCKET sets it anew.
@@ -501,6 +502,9 @@ func QuotaFor(documents, size int) int64 {
 
 // room checks whether a client may store a document of this size.
 func (b *bucket) room(size int64) mcbp.Status {
+	if b.ephemeral && b.memory.Load()+size > b.watermark(highWatermark) {
+		b.reclaimer.isUrgent.Store(true)
+	}
 	switch used := b.memory.Load() + size; {
 	case used > b.quota.Load():
 		return mcbp.StatusNoMemory
@@ -533,7 +537,12 @@ func (b *bucket) warnFull(now time.Time) {
 }
 
 // takesReplicas reports whether consumers may receive more.
-func (b *bucket) takesReplicas() bool { return b.memory.Load() <= b.quota.Load() }
+func (b *bucket) takesReplicas() bool {
+	if b.isCache() {
+		return b.memory.Load() <= b.quota.Load()*clientShare/100
+	}
+	return b.memory.Load() <= b.quota.Load()
+}
 
 // overrun reports whether more has arrived than the quota and the consumers' buffers allow. Each limit may be exceeded
 // by one document, and an item takes no more memory than its message on the wire.
@@ -556,6 +565,6 @@ func (n *Node) SetQuota(bucket string, bytes int64) error {
 	case bytes <= 0 || bytes > maxQuota:
 		return fmt.Errorf("kvnode: bucket %q with a quota of %d bytes, not 1 to %d", bucket, bytes, int64(maxQuota))
 	}
-	b.quota.Store(bytes)
+	b.changeQuota(bytes)
 	return nil
 }

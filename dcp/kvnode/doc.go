@@ -59,8 +59,8 @@
 // # Limitations
 //
 // All documents are in memory; the disk is only read after a restart. Without a directory, every seqno counts as
-// persisted at once, and a node that goes down loses everything. Tombstones are
-// kept forever, so the purge seqno is always 0.
+// persisted at once, and a node that goes down loses everything. Only ephemeral buckets purge
+// tombstones. With auto_delete they evict the oldest documents, and not those that are used least.
 //
 // # As a test double
 //

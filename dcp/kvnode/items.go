@@ -103,6 +103,9 @@ type itemLog struct {
 	tally     tally
 	documents int
 	size      int64
+	// metadata is the size without the values.
+	metadata   int64
+	tombstones int
 }
 
 // address says where an entry is: the number of its block in 20 bits, and its end there in the lowest 32. In the index,
@@ -311,7 +314,10 @@ func (l *itemLog) account(e entry, by int) {
 	l.size += int64(by) * it.size()
 	if it.live() {
 		l.documents += by
+	} else if it.isTombstone() {
+		l.tombstones += by
 	}
+	l.metadata += int64(by) * itemSize(len(it.key), 0)
 }
 
 func (l *itemLog) at(p address) entry {

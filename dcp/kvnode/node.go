@@ -374,6 +374,11 @@ func (n *Node) housekeep(done <-chan struct{}, paged time.Time) {
 				c.end().tick(now)
 			}
 			n.expireSyncWrites()
+			for _, b := range n.allBuckets() {
+				if b.ephemeral {
+					b.reclaim(n.opts.Now())
+				}
+			}
 			n.endScans(func(s *rangeScan) bool { return now.After(s.until) })
 			if now := n.opts.Now(); now.Sub(paged) >= n.opts.ExpiryInterval {
 				paged = now

@@ -19,6 +19,8 @@ type parameter struct {
 	initial string
 	choices []string
 	least   int64
+	// fraction means that the number is from 0 to 1 instead.
+	fraction bool
 	// only is the one type of bucket that has the parameter, if any.
 	only string
 	// fixed means that SET_PARAM can't change it.
@@ -35,6 +37,8 @@ var parameters = map[string]parameter{
 	"conflict_resolution_type":          {initial: "seqno", choices: []string{"seqno", "lww"}, fixed: true},
 	"ephemeral_metadata_purge_age":      {initial: "60", least: -1, only: "ephemeral"},
 	"ephemeral_metadata_purge_interval": {initial: "60", only: "ephemeral"},
+	lowWatermark:                        {initial: "0.75", fraction: true, only: "ephemeral"},
+	highWatermark:                       {initial: "0.85", fraction: true, only: "ephemeral"},
 	// These are only reported.
 	"persistent_metadata_purge_age":  {initial: "259200", least: 60, only: "persistent"},
 	"durability_impossible_fallback": {initial: "disabled", choices: []string{"disabled", "fallback_to_master_ack"}},
@@ -43,6 +47,10 @@ var parameters = map[string]parameter{
 func (p parameter) allows(value string) bool {
 	if p.choices != nil {
 		return slices.Contains(p.choices, value)
+	}
+	if p.fraction {
+		n, err := strconv.ParseFloat(value, 64)
+		return err == nil && n >= 0 && n <= 1
 	}
 	n, err := strconv.ParseInt(value, 10, 64)
 	return err == nil && n >= p.least && n <= math.MaxInt32
@@ -139,7 +147,7 @@ func (b *bucket) setParameter(key, value string) mcbp.Status {
 		if err != nil || quota <= 0 || quota > maxQuota {
 			return mcbp.StatusInvalid
 		}
-		b.quota.Store(quota)
+		b.changeQuota(quota)
 		return mcbp.StatusSuccess
 	}
 	needsDisk := slices.Index(durabilityLevels, value) > int(mcbp.DurabilityMajority)

@@ -300,7 +300,7 @@ func (p *producer) openStream(r mcbp.StreamRequest) (*activeStream, mcbp.StreamR
 		answer.Status = status
 		return nil, answer
 	}
-	decision := resumption{request: r, consumerPurge: options.purge, high: v.high, log: v.log}
+	decision := resumption{request: r, consumerPurge: options.purge, high: v.high, purge: v.purged, log: v.log}
 	if seqno, needed := decision.rollback(); needed {
 		answer.Status, answer.Rollback = mcbp.StatusRollback, seqno
 		return nil, answer

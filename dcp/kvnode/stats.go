@@ -148,6 +148,7 @@ type vbucketStats struct {
 	diskStart, diskEnd uint64
 	// visible is the newest seqno that is not a prepare or abort.
 	visible, prepared, completed uint64
+	purged                       uint64
 }
 
 func (v *vbucket) stats() vbucketStats {
@@ -160,7 +161,7 @@ func (v *vbucket) stats() vbucketStats {
 	if v.topology != nil {
 		st.topology = string(v.topology)
 	}
-	st.end = st.high
+	st.end, st.purged = st.high, v.purged
 	if v.state != mcbp.VBucketActive {
 		_, st.end = v.snapshot()
 	}
@@ -194,7 +195,7 @@ func statDetails(v *vbucket, s stats, prefix string) {
 	s.add(prefix+":topology", st.topology)
 	s.addUint(prefix+":high_prepared_seqno", st.prepared)
 	s.addUint(prefix+":high_completed_seqno", st.completed)
-	s.addUint(prefix+":purge_seqno", 0)
+	s.addUint(prefix+":purge_seqno", st.purged)
 	s.addUint(prefix+":max_visible_seqno", st.visible)
 }
 
@@ -225,7 +226,7 @@ func statSeqno(v *vbucket, s stats, prefix string) {
 	s.addUint(prefix+":last_persisted_snap_end", st.diskEnd)
 	s.addUint(prefix+":high_prepared_seqno", st.prepared)
 	s.addUint(prefix+":high_completed_seqno", st.completed)
-	s.addUint(prefix+":purge_seqno", 0)
+	s.addUint(prefix+":purge_seqno", st.purged)
 	s.addUint(prefix+":max_visible_seqno", st.visible)
 }
 
@@ -313,7 +314,7 @@ func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	quota, used := uint64(b.quota.Load()), uint64(max(b.memory.Load(), 0))
 	s.addUint("ep_max_size", quota)
 	s.parameters(b)
-	s.addUint("ep_mem_high_wat", quota*clientShare/100)
+	s.memory(b)
 	s.addUint("ep_kv_size", used)
 	s.addUint("mem_used", used)
 

@@ -25,6 +25,9 @@ type vbucket struct {
 	// high is the newest seqno, lastCAS the largest CAS assigned or received. visible is the newest seqno with a
 	// document or deletion; prepares and aborts do not raise it.
 	high, lastCAS, visible uint64
+	// purged is the seqno of the newest tombstone that this copy has purged. As in engines, a
+	// new copy does not learn it from its producer.
+	purged uint64
 	// loaded is the seqno that the copy had when it was read from disk, or the end of its last complete snapshot then. It never changes.
 	loaded uint64
 	// snapStart is the end of the last complete snapshot. snapEnd is the end of the one being received, which is
@@ -201,6 +204,9 @@ func (v *vbucket) destroy() {
 // starts again from nothing, as a real engine does without an old enough snapshot.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
+	if v.purged > 0 {
+		seqno, v.purged = 0, 0
+	}
 	for _, it := range itemsOf(v.items.since(nil, seqno)) {
 		if it.kind == document && it.rev != 1 || it.since != 0 && it.since <= seqno {
 			seqno = 0

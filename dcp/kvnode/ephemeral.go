@@ -1,0 +1,172 @@
+package kvnode
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/shearpin/shearpin/dcp/mcbp"
+)
+
+// This file frees the memory of ephemeral buckets by the rules of engines. All of them purge old
+// tombstones. Caches also evict documents: only from actives, and each leaves a tombstone.
+
+const (
+	// watermarkInterval is how often a cache without writes checks its high watermark.
+	watermarkInterval = 5 * time.Second
+	// quotaInterval is how often a cache checks whether it fits into a lower quota yet.
+	quotaInterval = 30 * time.Second
+)
+
+// reclaimer is the state of [bucket.reclaim].
+type reclaimer struct {
+	// isUrgent means that a write has exceeded the high watermark, or that the quota was lowered.
+	isUrgent atomic.Bool
+	// lowerQuota is a quota that only applies to the watermarks so far, or 0.
+	lowerQuota atomic.Int64
+	evictions  atomic.Uint64
+	// The times belong to the node's housekeeping.
+	watermarkChecked, quotaChecked, purged time.Time
+}
+
+func (b *bucket) isCache() bool { return b.ephemeral && b.FullPolicy != "fail_new_data" }
+
+// watermark returns the low or the high watermark in bytes.
+func (b *bucket) watermark(key string) int64 {
+	fraction, _ := strconv.ParseFloat(b.parameters().text(key), 64) // it was checked when it was set
+	return int64(fraction * float64(cmp.Or(b.reclaimer.lowerQuota.Load(), b.quota.Load())))
+}
+
+const lowWatermark, highWatermark = "mem_low_wat_percent", "mem_high_wat_percent"
+
+func (b *bucket) isAboveWatermark() bool { return b.memory.Load() > b.watermark(highWatermark) }
+
+// changeQuota lets a cache keep its limit until it has evicted enough for a lower one.
+func (b *bucket) changeQuota(quota int64) {
+	b.admin.Lock()
+	defer b.admin.Unlock()
+	b.reclaimer.lowerQuota.Store(quota)
+	if b.isCache() && quota < b.quota.Load() && b.isAboveWatermark() {
+		b.reclaimer.isUrgent.Store(true)
+		return
+	}
+	b.quota.Store(b.reclaimer.lowerQuota.Swap(0))
+}
+
+// reclaim does the work that is due in an ephemeral bucket.
+func (b *bucket) reclaim(now time.Time) {
+	isDue := func(last *time.Time, interval time.Duration) bool {
+		if now.Sub(*last) < interval {
+			return false
+		}
+		*last = now
+		return true
+	}
+	r, p := &b.reclaimer, b.parameters()
+	isUrgent := r.isUrgent.Swap(false)
+	age, interval := p.number("ephemeral_metadata_purge_age"), time.Duration(p.number("ephemeral_metadata_purge_interval"))*time.Second
+	if age >= 0 && interval > 0 && (isUrgent || isDue(&r.purged, interval)) {
+		for v := range b.copies() {
+			v.purgeTombstones(now.Unix() - age)
+		}
+	}
+	if b.isCache() && (isUrgent || isDue(&r.watermarkChecked, watermarkInterval) && b.isAboveWatermark()) {
+		b.evict(now)
+	}
+	if isDue(&r.quotaChecked, quotaInterval) {
+		b.admin.Lock()
+		defer b.admin.Unlock()
+		if r.lowerQuota.Load() > 0 && !b.isAboveWatermark() {
+			b.quota.Store(r.lowerQuota.Swap(0))
+		}
+	}
+}
+
+// evict shrinks the actives to their share of the low watermark, however large the replicas are.
+func (b *bucket) evict(now time.Time) {
+	var copies, actives, size int64
+	for v := range b.copies() {
+		copies++
+		if st := v.stats(); st.state == mcbp.VBucketActive {
+			actives, size = actives+1, size+st.size
+		}
+	}
+	low := b.watermark(lowWatermark)
+	if share := low / max(copies, 1) * actives; size > share && b.memory.Load() > low {
+		for v := range b.copies() {
+			v.evict(float64(share)/float64(size), now)
+		}
+	}
+}
+
+// evict deletes the oldest documents of an active until a fraction of its size is left.
+func (v *vbucket) evict(fraction float64, now time.Time) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.state != mcbp.VBucketActive || v.backup {
+		return
+	}
+	target := int64(fraction * float64(v.items.size))
+	for _, e := range v.items.since(nil, 0) {
+		if v.items.size <= target {
+			return
+		}
+		if it := e.item(); it.live() && v.pending(it.key) == nil {
+			v.put(&item{key: it.key, deleted: true, deleteTime: uint32(now.Unix()), rev: it.rev + 1, cas: v.nextCAS(), seqno: v.high + 1})
+			v.bucket.reclaimer.evictions.Add(1)
+		}
+	}
+}
+
+func (it *item) isTombstone() bool { return it.kind == document && it.deleted && !isEvent(it.key) }
+
+// purgeTombstones removes those up to a Unix time. The newest change stays, so that streams reach it.
+func (v *vbucket) purgeTombstones(until int64) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	isOld := func(e entry) bool {
+		it := e.item()
+		return it.isTombstone() && int64(it.deleteTime) <= until && it.seqno < v.visible
+	}
+	if v.items.tombstones == 0 || !slices.ContainsFunc(v.items.since(nil, 0), isOld) {
+		return
+	}
+	v.items.keep(func(e entry) bool {
+		if !isOld(e) {
+			return true
+		}
+		v.purged = max(v.purged, e.seqno())
+		return false
+	})
+	v.count()
+}
+
+// memory adds the watermarks, and says what fills an ephemeral bucket.
+func (s stats) memory(b *bucket) {
+	if !b.ephemeral {
+		s.addUint("ep_mem_high_wat", uint64(b.quota.Load())*clientShare/100)
+		return
+	}
+	s.add("ep_ephemeral_full_policy", cmp.Or(b.FullPolicy, "auto_delete"))
+	if b.isCache() {
+		s.add("ep_mutation_mem_ratio", strconv.FormatFloat(clientShare/100.0, 'f', -1, 64))
+	}
+	s.addUint("ep_mem_low_wat", uint64(b.watermark(lowWatermark)))
+	s.addUint("ep_mem_high_wat", uint64(b.watermark(highWatermark)))
+	s.addUint("vb_active_auto_delete_count", b.reclaimer.evictions.Load())
+	var size, metadata, tombstones [mcbp.VBucketDead + 1]int64
+	for v := range b.copies() {
+		v.mu.Lock()
+		size[v.state] += v.items.size
+		metadata[v.state] += v.items.metadata
+		tombstones[v.state] += int64(v.items.tombstones)
+		v.mu.Unlock()
+	}
+	for state := mcbp.VBucketActive; state < mcbp.VBucketDead; state++ {
+		s.addUint("vb_"+state.String()+"_itm_memory", uint64(size[state]))
+		s.addUint("vb_"+state.String()+"_meta_data_memory", uint64(metadata[state]))
+		s.addUint("vb_"+state.String()+"_seqlist_deleted_count", uint64(tombstones[state]))
+	}
+}
