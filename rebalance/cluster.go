@@ -15,6 +15,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 	"github.com/shearpin/shearpin/dcp"
 	"github.com/shearpin/shearpin/rebalance/internal/autofailover"
+	"github.com/shearpin/shearpin/rebalance/internal/cache"
 	"github.com/shearpin/shearpin/rebalance/internal/catalog"
 	"github.com/shearpin/shearpin/rebalance/internal/compaction"
 	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
@@ -189,6 +190,9 @@ func (c *Cluster) tree() supervisor.Spec {
 				Name: "control", Intensity: 3, Log: c.log, Events: c.supervisorEvents,
 				Children: append(c.publisher.Children(),
 					c.compactor.Child(),
+					worker(cache.Name, func() actors.Process {
+						return &cache.Process{Buckets: c.buckets.Buckets, Nodes: c.nodes, Log: c.log.With("part", cache.Name)}
+					}),
 					worker(planner.OutlookName, func() actors.Process {
 						return &planner.OutlookProcess{Outlook: c.inspector.Outlook, Planner: c.planner, Log: c.log.With("part", "planner")}
 					}),

@@ -112,6 +112,9 @@ type BucketReport struct {
 	Nodes map[string]float64 `json:"nodes,omitempty"`
 	// Discarded are the diverged copies that were deleted, as allowed by rebalance.DiscardDiverged.
 	Discarded Divergence `json:"discarded,omitempty"`
+	// Evicts is about how many documents a cache loses to make room for all planned moves. It is
+	// estimated before them, because engines go on evicting after a rebalance. Since 0.8.
+	Evicts uint64 `json:"evicts,omitempty"`
 	// Leftovers are copies that could not be deleted. The janitor deletes them later.
 	Leftovers []string `json:"leftovers,omitempty"`
 	// Aborted are the vbuckets whose moves were aborted on request, sorted. Their chains are unchanged, so the nodes in those chains still serve the

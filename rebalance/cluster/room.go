@@ -18,6 +18,8 @@ type NodeRoom struct {
 	// Needs and Left are in bytes. Left means nothing if the verdict is [RoomUnknown].
 	Needs uint64 `json:"needs_bytes"`
 	Left  uint64 `json:"left_bytes"`
+	// Evicts is about how many documents a cache loses to make room on this node. Since 0.8.
+	Evicts uint64 `json:"evicts,omitempty"`
 }
 
 // NodeResource is what a node may run out of.
@@ -56,6 +58,10 @@ func (r NodeRoom) String() string {
 	case RoomShort:
 		return fmt.Sprintf("%s lacks %s %s: it needs %s more and has %s left", r.Node, printable.Size(r.Needs-r.Left), what, needs, left)
 	case RoomEjects:
+		if r.Evicts > 0 {
+			return fmt.Sprintf("%s will evict about %d documents from the cache %q: it will receive %s more and has %s left",
+				r.Node, r.Evicts, r.Bucket, needs, left)
+		}
 		return fmt.Sprintf("%s will not keep all documents of %q in memory: it will receive %s more and has %s left", r.Node, r.Bucket, needs, left)
 	case RoomUnknown:
 		return fmt.Sprintf("%s needs %s more %s; how much it has left is unknown", r.Node, needs, what)

@@ -36,7 +36,7 @@ var layers = [][]string{
 	{"~nodes", "~remote/nodeagent", "~users"},
 
 	// Work on the whole cluster.
-	{"~failover", "~janitor", "~planner"},
+	{"~cache", "~failover", "~janitor", "~planner"},
 	{"~rebalancer"},
 	{"~orchestrator"},
 	{"~autofailover", "~inspect"},

@@ -56,6 +56,8 @@ type drillNode struct {
 	daemon     *daemon.Node
 	// stop ends the engine cleanly. It is nil unless the engine runs.
 	stop func()
+	// kill ends the running engine as a crash does.
+	kill func()
 }
 
 // newDrill starts a cluster without buckets.
@@ -113,12 +115,18 @@ func (d *drill) startNode(n *drillNode) {
 		}, within, time.Millisecond)
 		require.NoError(d.t, err)
 		n.stop = func() { assert.NoError(d.t, node.Close()) }
+		n.kill = func() { node.Kill(); d.stopNodes(n) }
 		return
 	}
 	require.NoError(d.t, os.RemoveAll(n.daemon.Ready))
 	process := exec.Command(n.daemon.Command[0], n.daemon.Command[1:]...)
 	require.NoError(d.t, process.Start())
 	n.stop = func() { assert.NoError(d.t, errors.Join(process.Process.Signal(syscall.SIGTERM), process.Wait())) }
+	n.kill = func() {
+		n.stop = nil
+		require.NoError(d.t, process.Process.Kill())
+		require.ErrorContains(d.t, process.Wait(), "killed")
+	}
 	require.Eventually(d.t, func() bool {
 		text, err := os.ReadFile(n.daemon.Ready)
 		return err == nil && len(text) > 0

@@ -168,6 +168,17 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 			s.base, made.Damage = nil, err.Error()
 		}
 	}
+	if s.base != nil || s.unfinished != nil {
+		cache, err := c.bucket.readCache(ctx, func(uint16) bool { return true })
+		if err != nil {
+			return err
+		}
+		// A cache may purge tombstones within seconds. A copy that is built afterwards doesn't know
+		// that, and would stream an increment without those deletions.
+		if cache != nil {
+			s.base, s.unfinished = nil, nil
+		}
+	}
 	x := s.plan()
 	c.dir, c.index, made.Resumed = dirOf(folder, c.number), &x, x.ID != ""
 	for _, e := range entries {

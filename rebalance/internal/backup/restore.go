@@ -37,6 +37,8 @@ type Restored struct {
 	// Tombstones were restored because they have extended attributes.
 	Tombstones int64   `json:"tombstones,omitempty"`
 	Skipped    Skipped `json:"skipped"`
+	// Evicted means that the bucket is a cache, and has deleted documents to make room. Since 0.8.
+	Evicted bool `json:"evicted,omitempty"`
 	// Collections are those that the restore has created.
 	Collections []string `json:"created_collections,omitempty"`
 	// DryRun means that nothing was changed: the rest says what a restore would do.
@@ -90,6 +92,10 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if done.Collections, err = r.prepareCollections(ctx); err != nil {
 		return done, err
 	}
+	cache, err := b.readCache(ctx, r.wants)
+	if err != nil {
+		return done, err
+	}
 	var all []writeConnections
 	err = inParallel(ctx, progress, "restoring vbuckets", s.vbuckets, func() func(context.Context, sourceVBucket) error {
 		reader, nodes := new(changeReader), writeConnections{}
@@ -108,13 +114,16 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if err == nil {
 		err = r.imposeLimits(ctx, progress)
 	}
+	if err == nil {
+		err = r.checkEvictions(ctx, cache)
+	}
 	if r.reportShortened(); err == nil {
 		s.suggestEarlier(ctx, func(c change) bool { return r.wants(r.vbucketOf(c)) }, r.counts.foundAny())
 		err = errors.Join(s.missingKeys(), r.reportLeftOut())
 	}
 	created := done.Collections
 	done = r.counts.result(s, policy.DryRun)
-	done.Collections = created
+	done.Collections, done.Evicted = created, r.hasEvicted
 	if key := r.tooBig.Load(); key != nil && err == nil {
 		err = fmt.Errorf("documents are too big for the bucket, such as %q", *key)
 	}
@@ -160,6 +169,8 @@ type restoration struct {
 	diskless, lww bool
 	maxTTL        int64
 	shortened     atomic.Int64
+	// hasEvicted is [Restored].Evicted.
+	hasEvicted bool
 
 	mu sync.Mutex
 	// receipts has the vbuckets that requests were sent to.

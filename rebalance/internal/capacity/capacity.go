@@ -131,7 +131,7 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	r = cluster.NodeRoom{Node: node, Resource: cluster.MemoryResource, Bucket: b.Name, Verdict: cluster.RoomEnough}
 	m := has.Usage.Memory
 	if has.New {
-		m = health.Memory{Quota: b.Quota, Full: b.Quota, Ejects: b.ejects()}
+		m = b.newMemory()
 	}
 	needs := g.memory
 	switch m.Ejects {
@@ -141,6 +141,7 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 		needs = 0
 	}
 	r.Left = m.Full - min(m.Documents, m.Full)
+	high := m.Quota / 100 * uint64(m.Ephemeral.HighWatermark)
 	switch {
 	case needs > 0 && m.Full > 0 && uint64(needs) > r.Left:
 		r.Verdict = cluster.RoomShort
@@ -149,6 +150,9 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 		r.Verdict, needs, r.Left = cluster.RoomShort, g.memory, has.MachineMemory-min(m.Used, has.MachineMemory)
 	case !g.known || m.Full == 0:
 		r.Verdict = cluster.RoomUnknown
+	case m.IsCache() && g.memory > 0 && m.Used+uint64(g.memory) > high:
+		r.Verdict, needs, r.Left = cluster.RoomEjects, g.memory, high-min(m.Used, high)
+		r.Evicts = b.evictions(node, m, m.Used+uint64(g.memory))
 	case m.Ejects != health.EjectsNothing && g.memory > 0 && m.Used+uint64(g.memory) > m.Full:
 		r.Verdict, needs, r.Left = cluster.RoomEjects, g.memory, m.Full-min(m.Used, m.Full)
 	}
@@ -156,14 +160,28 @@ func (b *Bucket) memory(node string, has Node, g growth) (r cluster.NodeRoom, gr
 	return r, max(needs, g.memory) > 0 || !g.known
 }
 
-// ejects returns what the bucket's nodes eject; a new node will do the same.
-func (b *Bucket) ejects() health.Ejection {
-	for _, n := range b.Nodes {
-		if !n.New {
-			return n.Usage.Memory.Ejects
+// evictions estimates the documents that a cache deletes to bring a node down to its low watermark.
+// All copies of a vbucket shrink together, so each counts for its part of the vbucket's documents.
+func (b *Bucket) evictions(node string, m health.Memory, needed uint64) uint64 {
+	var documents float64
+	for vb, chain := range b.Target {
+		if size, _ := b.size(uint16(vb)); chain.Contains(node) {
+			documents += float64(size.Items) / float64(len(chain.Members()))
 		}
 	}
-	return health.EjectsNothing
+	low := min(m.Quota/100*uint64(m.Ephemeral.LowWatermark), needed)
+	return uint64(math.Ceil(documents * float64(needed-low) / float64(needed)))
+}
+
+// newMemory describes the bucket on a new node, which will make room as the other nodes do.
+func (b *Bucket) newMemory() health.Memory {
+	m := health.Memory{Quota: b.Quota, Full: b.Quota}
+	for _, n := range b.Nodes {
+		if other := n.Usage.Memory; !n.New && other.Ephemeral.HighWatermark >= m.Ephemeral.HighWatermark {
+			m.Ejects, m.Ephemeral = other.Ejects, other.Ephemeral
+		}
+	}
+	return m
 }
 
 // perItem is the average that a document takes in memory after its value has been ejected.

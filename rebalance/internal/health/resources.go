@@ -70,7 +70,8 @@ type Memory struct {
 	// and changes from replications.
 	Accepted, Refused uint64 `json:",omitempty"`
 	// Attempted counts the clients' writes, whether they succeeded or not. Agents of release 0.6 don't report it.
-	Attempted *uint64 `json:",omitempty"`
+	Attempted *uint64   `json:",omitempty"`
+	Ephemeral Ephemeral `json:",omitzero"`
 }
 
 // Ejection is what a node can eject from memory, because it is on disk or because the bucket is a cache.
@@ -152,7 +153,7 @@ type statistics map[string]string
 
 // wantedStats are the prefixes of the statistics that are read.
 var wantedStats = []string{
-	"ep_", "mem_used", "curr_items", "disk_", "vb_active_ops_", "vb_active_queue_fill", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_",
+	"ep_", "mem_used", "curr_items", "disk_", "vb_", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_",
 }
 
 func (f statistics) record(key, value string) {
@@ -183,6 +184,7 @@ func (f statistics) usage() (u Usage, err error) {
 			m.Full = uint64(ratio * float64(m.Quota))
 		}
 	}
+	m.Ephemeral = f.ephemeral(m, number)
 	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: f["disk_error"], directory: f["ep_dbname"]}}
 	if limit := number("max_user_connections"); limit > 0 {
 		all, system := number("curr_connections"), number("system_connections")
@@ -226,7 +228,7 @@ func (f statistics) requests() (bucket, all uint64, ok bool) {
 	return reads + writes, all, errors.Join(noReads, noWrites, noTotal) == nil
 }
 
-// ejects reads the bucket's policy. Embedded nodes have none and eject nothing.
+// ejects reads the bucket's policy. Embedded nodes only eject from caches.
 func (f statistics) ejects() Ejection {
 	switch {
 	case f["ep_bucket_type"] == "ephemeral" && f["ep_ephemeral_full_policy"] == "auto_delete":

@@ -231,6 +231,13 @@ func (in *Inspector) openCopy(ctx context.Context, of copiesOfBucket, node strin
 	if err != nil {
 		return docs, nil, err
 	}
+	config, err := in.BucketConfig(ctx, of.bucket)
+	if err != nil {
+		return docs, nil, err
+	}
+	if config.Kind == cluster.Ephemeral {
+		now.Purged = now.High // an ephemeral copy doesn't know which tombstones were purged before it was built
+	}
 	copies, known := in.Access(node, false)
 	if !known {
 		return docs, nil, fmt.Errorf("%w %q", cluster.ErrUnknownNode, node)

@@ -200,9 +200,19 @@ func EngineConfig(b cluster.BucketConfig) string {
 	// By default, engines refuse durable writes with three replicas, and that can't be changed later. Engines from 7.6 on also send ten
 	// NOOPs a second over every replication, which would be half of the manager's load on an idle cluster. Values that may contain a user's
 	// semicolon come last, because 8.0 engines end the value there.
-	return settings.EngineParameters(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
+	return settings.EngineParameters(b) + purgeInterval(b) + "data_traffic_enabled=false;failpartialwarmup=false;" +
 		"sync_writes_max_allowed_replicas=3;dcp_noop_tx_interval=1;ht_locks=47;max_num_workers=3;" +
 		fmt.Sprintf("couch_bucket=%s;dbname=%s;alog_path=%s/access.log", kv.EscapeConfig(b.Name), directory, directory)
+}
+
+// purgeInterval returns the parameter that makes small caches purge tombstones more often than once
+// a minute. A purge visits every document, so the interval grows with the quota.
+func purgeInterval(b cluster.BucketConfig) string {
+	if b.Eviction != cluster.AutoDelete {
+		return ""
+	}
+	const quotaPerSecond = 16 << 20
+	return fmt.Sprintf("ephemeral_metadata_purge_interval=%d;", min(max(b.QuotaBytes/quotaPerSecond, 2), 60))
 }
 
 // SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's lock for the node, so that an older quota never

@@ -34,6 +34,8 @@ var (
 	Publish = Purpose{}
 	// Compact has an engine compact its files, or delete those that it no longer needs.
 	Compact = Purpose{engine: unlessForeign}
+	// Adjust changes when a cache frees memory, and so may delete documents.
+	Adjust = Erase
 	// await waits until a node is fully in service.
 	await = Purpose{engine: ifStillOurs}
 	// Change changes which nodes have a bucket's copies.

@@ -23,6 +23,18 @@ func shortage(rooms []cluster.NodeRoom) error {
 	return &cluster.NoRoomError{Short: short}
 }
 
+// Evictions estimates how many documents a cache loses on the way to its target map. It returns 0 for
+// other buckets, and leaves out nodes that don't answer.
+func (p *Planner) Evictions(ctx context.Context, doc store.BucketDoc) (documents uint64) {
+	if config, err := p.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.AutoDelete {
+		return 0
+	}
+	for _, room := range capacity.Judge([]capacity.Bucket{p.judged(ctx, doc, doc.Target, p.survey(ctx, doc.Name, doc.Servers))}) {
+		documents += room.Evicts
+	}
+	return documents
+}
+
 // survey asks nodes for their copies of a bucket, and for their free memory and disk space. The result omits nodes that don't answer, or that
 // belong to another cluster.
 func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {

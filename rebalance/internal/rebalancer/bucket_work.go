@@ -45,6 +45,8 @@ type bucketWork struct {
 	aborted []uint16
 	// discarded are the diverged copies that the preparation has deleted.
 	discarded cluster.Divergence
+	// evicts is as in [cluster.BucketReport].
+	evicts uint64
 }
 
 // balances reports whether the bucket gets a balanced map. Graceful failovers, rebuilds and failbacks don't compute one.
@@ -110,6 +112,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if refusal == nil {
 		w.Planner.ChooseFiles(ctx, w.name, w.plans)
 		w.Planner.SetSizes(ctx, w.name, w.plans, move.Limits(w.Limits.Move))
+		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Recreating(ctx, target)
 	}
 	// Nothing has moved. If the target stayed in the store, the janitor would mistake the kept copies for parts of unfinished moves.
@@ -382,7 +385,7 @@ func (w *bucketWork) repaired(report cluster.JanitorReport) error {
 func (w *bucketWork) recordPlan(ctx context.Context, report cluster.Report) {
 	report.Buckets = slices.Clone(report.Buckets)
 	b := &report.Buckets[len(report.Buckets)-1]
-	b.Epoch, b.MovesPlanned = w.token.Epoch, len(w.plans)
+	b.Epoch, b.MovesPlanned, b.Evicts = w.token.Epoch, len(w.plans), w.evicts
 	report.MovesPlanned += b.MovesPlanned
 	if err := w.Records.Update(ctx, report); err != nil {
 		w.Log.With("part", "rebalancer", "rebalance_id", report.ID, "bucket", w.name).Info("account_not_saved", "err", err)

@@ -311,7 +311,7 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 		return r.apply(c, v)
 	}
 	b := r.bucketReport()
-	b.Epoch, b.MovesPlanned = m.work.token.Epoch, len(m.work.plans)
+	b.Epoch, b.MovesPlanned, b.Evicts = m.work.token.Epoch, len(m.work.plans), m.work.evicts
 	r.report.MovesPlanned += b.MovesPlanned
 	r.saveDraft()
 	r.machine.PlannedMoves(m.work.plans, c.Clock().Now())

@@ -17,7 +17,7 @@ const (
 	perCopy     = 30 << 10
 	// The percentage of a quota that data may take if it can't be ejected. Engines need the rest for checkpoints and the values in use.
 	engineShare   = 75
-	embeddedShare = 90
+	inMemoryShare = 90
 )
 
 // copiesOn returns how many copies of a bucket each node will have.
@@ -41,13 +41,14 @@ func (b *planned) copiesOn(status cluster.Status) map[string]int {
 
 // neededQuota returns a quota that leaves room to spare if the planned one is too low for some node, and 0 otherwise.
 func (b *planned) neededQuota(status cluster.Status) (needed int64) {
+	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
+		return 0
+	}
 	copies := b.copiesOn(status)
 	for _, n := range status.Nodes {
 		resident, share := b.contents.KeyBytes+b.contents.Restored.Restored*perDocument, int64(engineShare)
-		if strings.HasSuffix(n.Version, "-shearpin") { // an embedded node ejects nothing
-			resident, share = resident+b.contents.ValueBytes, embeddedShare
-		} else if b.Kind == cluster.Ephemeral {
-			resident += b.contents.ValueBytes
+		if b.Kind == cluster.Ephemeral || strings.HasSuffix(n.Version, "-shearpin") { // these eject nothing
+			resident, share = resident+b.contents.ValueBytes, inMemoryShare
 		} else if b.Eviction == cluster.FullEviction {
 			continue
 		}

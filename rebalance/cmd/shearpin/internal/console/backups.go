@@ -72,6 +72,8 @@ func (c *Console) BackupRestored(r backup.Restored, succeeded bool) {
 	switch {
 	case r.DryRun:
 		c.Step(fmt.Sprintf("would restore %d documents from backup %d; nothing was changed", r.Restored, r.Backup))
+	case succeeded && r.Evicted:
+		c.Step(fmt.Sprintf("wrote %d documents from backup %d, but documents were evicted to make room", r.Restored, r.Backup))
 	case succeeded:
 		c.Step(fmt.Sprintf("restored %d documents from backup %d; all copies have them", r.Restored, r.Backup))
 	default:

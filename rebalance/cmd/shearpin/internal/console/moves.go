@@ -156,6 +156,9 @@ func (c *Console) Report(r *rebalance.Report) {
 		if len(bucket.Discarded) > 0 {
 			fmt.Fprintf(&b, "  deleted diverged copies of %s: %s\n", bucket.Name, bucket.Discarded)
 		}
+		if bucket.Evicts > 0 && bucket.Moves > 0 {
+			fmt.Fprintf(&b, "  %s evicts about %d documents to make room for the planned copies\n", bucket.Name, bucket.Evicts)
+		}
 	}
 	for _, cause := range Because(r.Cause) {
 		fmt.Fprintf(&b, "  %s\n", cause)

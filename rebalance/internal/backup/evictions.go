@@ -1,0 +1,91 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strconv"
+	"strings"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/rebalance/internal/route"
+)
+
+// A cache accepts every write, and deletes other documents to make room. Only the statistics of its
+// engines show that a restore didn't fit.
+
+// cacheUsage describes the engines of a cache.
+type cacheUsage struct {
+	// evictions has the count of each engine that has evicted documents, by address.
+	evictions map[string]uint64
+	documents uint64
+	// isEvicting means that an engine is above its high watermark, so that it will evict within seconds.
+	isEvicting bool
+}
+
+// readCache asks the actives of some vbuckets. It returns nil once one says that the bucket is no cache.
+func (b *bucket) readCache(ctx context.Context, wants func(vb uint16) bool) (usage *cacheUsage, err error) {
+	err = b.retry(ctx, 1, func(ctx context.Context, m *route.Map) (_ int, failed error) {
+		usage = &cacheUsage{evictions: map[string]uint64{}}
+		asked := map[string]bool{}
+		for vb := range m.VBuckets() {
+			addr, ok := m.Active(uint16(vb))
+			if !ok || asked[addr] || !wants(uint16(vb)) {
+				continue
+			}
+			asked[addr] = true
+			stats := map[string]string{}
+			err := b.routes.Attempt(ctx, m, addr, func(ctx context.Context, node *kv.Client) error {
+				return node.Stats(ctx, "", func(key, value string) { stats[key] = value })
+			})
+			switch {
+			case err != nil:
+				failed = err
+			case stats["ep_bucket_type"] != "ephemeral" || stats["ep_ephemeral_full_policy"] != "auto_delete":
+				usage = nil
+				return 0, nil
+			default:
+				usage.add(addr, stats)
+			}
+		}
+		return 1, failed
+	})
+	if err != nil {
+		return nil, fmt.Errorf("checking whether the bucket evicts documents: %w", err)
+	}
+	return usage, nil
+}
+
+func (u *cacheUsage) add(addr string, stats map[string]string) {
+	number := func(key string) uint64 {
+		n, _ := strconv.ParseUint(stats[key], 10, 64) // a missing statistic counts as 0
+		return n
+	}
+	for key := range stats {
+		if strings.HasSuffix(key, "_auto_delete_count") && number(key) > 0 {
+			u.evictions[addr] += number(key)
+		}
+	}
+	u.documents += number("curr_items")
+	u.isEvicting = u.isEvicting || number("mem_used") > number("ep_mem_high_wat")
+}
+
+// checkEvictions warns if a cache has evicted documents since an earlier reading, or is about to.
+func (r *restoration) checkEvictions(ctx context.Context, before *cacheUsage) error {
+	if before == nil || r.policy.DryRun || r.counts[restored].Load() == 0 {
+		return nil
+	}
+	after, err := r.bucket.readCache(ctx, r.wants)
+	if after == nil {
+		return err
+	}
+	if r.hasEvicted = after.isEvicting || !maps.Equal(before.evictions, after.evictions); !r.hasEvicted {
+		return nil
+	}
+	left := ""
+	if len(r.vbuckets) == 0 { // otherwise some engines weren't asked
+		left = fmt.Sprintf(", and at most %d documents are left", after.documents)
+	}
+	r.source.warnf("the cache %q is full%s. To keep all documents, raise its quota and restore again", r.bucket.name, left)
+	return nil
+}

@@ -1,0 +1,167 @@
+// Package cache keeps caches working when they are full. A cache is an ephemeral bucket that deletes
+// documents to make room. Engines can't free two kinds of its memory by themselves.
+//
+// # Tombstones
+//
+// Each evicted document leaves a tombstone. The more of the quota they take, the sooner they are
+// purged, unless the user has set their age. A replica or a backup that has missed a purged tombstone
+// starts again from zero.
+//
+// At the shortest age, a tombstone lasts up to 4 s, and takes about 200 bytes with a key of 100. So
+// 200 new keys a second fill 16 % of one MiB.
+//
+// Only the age is changed. An engine runs its purger whenever a write exceeds the high watermark, but
+// after a change of the purger's interval it can't do that until the old interval has passed.
+//
+// # Replicas
+//
+// An engine only evicts from its actives, and only for its own sake. So a node is crowded if it has
+// more replicas than fit, as after a crash that has cost it all actives. The nodes that have those
+// actives then get lower watermarks until the replicas fit.
+//
+// A full engine pauses its replications, so that the deletions never arrive. Its quota is therefore
+// raised by a quarter, and set back a moment later. The engine applies the lower watermarks at once,
+// but keeps the higher limit until its usage is below them, which needs no manager. A node whose
+// replicas exceed even that limit stays full until an operator raises the quota.
+package cache
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/actors"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/internal/nodes"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// Name is the name of the process.
+const Name = "caches"
+
+const (
+	// interval is the time between two checks. They only read the results of the health checks.
+	interval = time.Second
+	// changeTimeout is how long one engine can delay the next check.
+	changeTimeout = 3 * time.Second
+)
+
+// Process adjusts the settings of all caches.
+type Process struct {
+	actors.Base
+	Buckets *store.Buckets
+	Nodes   *nodes.Nodes
+	Log     *slog.Logger
+
+	// caches is keyed by bucket name. It belongs to the running check.
+	caches map[string]*cacheState
+}
+
+type cacheState struct {
+	machine machine
+	// isFailing keeps a lasting failure from being logged every second.
+	isFailing bool
+}
+
+type (
+	checkDue   struct{}
+	checkEnded struct{}
+)
+
+// Init schedules the first check.
+func (p *Process) Init(c *actors.Context) error {
+	p.caches = map[string]*cacheState{}
+	c.SendAfter(interval, checkDue{})
+	return nil
+}
+
+// HandleInfo runs one check at a time.
+func (p *Process) HandleInfo(c *actors.Context, msg any) error {
+	switch msg.(type) {
+	case checkDue:
+		c.Go(func(ctx context.Context) any { p.checkAll(ctx); return checkEnded{} })
+	case checkEnded:
+		c.SendAfter(interval, checkDue{})
+	default:
+		return p.Base.HandleInfo(c, msg)
+	}
+	return nil
+}
+
+func (p *Process) checkAll(ctx context.Context) {
+	usage := p.Nodes.Health.Caches()
+	maps.DeleteFunc(p.caches, func(bucket string, _ *cacheState) bool { return usage[bucket] == nil })
+	for bucket, byNode := range usage {
+		if p.caches[bucket] == nil {
+			p.caches[bucket] = &cacheState{machine: machine{}}
+		}
+		state := p.caches[bucket]
+		err := p.check(ctx, bucket, state.machine, byNode)
+		if err != nil && !state.isFailing && ctx.Err() == nil && !errors.Is(err, store.ErrNotFound) {
+			p.Log.Warn("cache_not_adjusted", "bucket", bucket, "err", err)
+		}
+		state.isFailing = err != nil
+	}
+}
+
+func (p *Process) check(ctx context.Context, bucket string, m machine, usage map[string]health.Memory) error {
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	doc, err := p.Buckets.Get(ctx, bucket)
+	if err != nil {
+		return err
+	}
+	config, err := p.Nodes.Creator.Config(ctx, bucket)
+	if err != nil || config.Eviction != cluster.AutoDelete {
+		return err
+	}
+	maps.DeleteFunc(usage, func(node string, _ health.Memory) bool {
+		return !slices.Contains(doc.Servers, node) || p.Nodes.Health.Node(node).State != cluster.NodeUp
+	})
+	changes := m.decide(facts{
+		at: time.Now(), quota: uint64(config.QuotaBytes), chains: doc.Map, target: doc.Target, nodes: usage,
+		hasOwnAge: config.TombstoneAge == "" || settings.HasOwnTombstoneAge(config), // an empty age has yet to be learned
+	})
+	_, err = engineconn.OnNodes(slices.Sorted(maps.Keys(changes)), "adjusting the cache", func(node string) (none struct{}, err error) {
+		if changes[node].restoresQuota {
+			if err = p.Nodes.Guard.Pass(ctx, nodes.Adjust, bucket, node); err == nil {
+				err = p.Nodes.Creator.SetQuota(ctx, bucket, node)
+			}
+			if err == nil {
+				m.handleRestored(node)
+			}
+		}
+		return none, errors.Join(err, p.apply(ctx, bucket, node, changes[node]))
+	})
+	return err
+}
+
+func (p *Process) apply(ctx context.Context, bucket, node string, c change) (failed error) {
+	set := func(key string, value any) {
+		command := enginecmd.SetParam{Key: key, Value: fmt.Sprint(value)}
+		if err := enginecmd.Exec(ctx, p.Nodes.Guard.SendFor(nodes.Adjust), changeTimeout, node, bucket, command); err != nil {
+			failed = errors.Join(failed, fmt.Errorf("setting %s: %w", key, err))
+		} else {
+			p.Log.Info("cache_adjusted", "bucket", bucket, "node", node, "setting", key, "value", value)
+		}
+	}
+	if c.age > 0 {
+		set("ephemeral_metadata_purge_age", int(c.age.Seconds()))
+	}
+	if c.high > 0 {
+		set("mem_low_wat_percent", float64(c.low)/100)
+		set("mem_high_wat_percent", float64(c.high)/100)
+	}
+	if c.quota > 0 {
+		set("max_size", c.quota)
+	}
+	return failed
+}

@@ -1,0 +1,197 @@
+package cache
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/shearpin/shearpin/rebalance/internal/health"
+	"github.com/shearpin/shearpin/rebalance/vbmap"
+)
+
+// tombstoneAges says how long tombstones last once they take a percentage of the quota. The
+// shorter ages aren't whole minutes, so that an adoption can tell them from a user's choice.
+var tombstoneAges = []struct {
+	percent uint64
+	age     time.Duration
+}{
+	{0, 24 * time.Hour}, {6, 4000 * time.Second}, {8, 500 * time.Second}, {10, 50 * time.Second}, {12, 10 * time.Second}, {16, time.Second},
+}
+
+// Watermarks are percentages of the quota. The defaults are those of the engines.
+const (
+	defaultLow, defaultHigh = 75, 85
+	minHigh                 = 25
+	watermarkStep           = 5
+)
+
+const (
+	// lengthenAfter is how long tombstones must stay few before their age rises by one step. A short
+	// age must outlast the purge that it causes, so that the cache keeps working without a manager.
+	lengthenAfter = 10 * time.Minute
+	// crowdedAfter spans two health checks, because replicas shrink a little later than their actives.
+	crowdedAfter = 3 * time.Second
+	// reactionTime is enough for an engine, which checks its watermarks every 5 s, and a health check.
+	reactionTime = 8 * time.Second
+	// raiseAfter is the time without a crowded replica after which watermarks rise by one step.
+	raiseAfter = 30 * time.Second
+)
+
+// facts describe a cache at one time.
+type facts struct {
+	at time.Time
+	// quota is the stored one. hasOwnAge means that the user has set the age of tombstones.
+	quota     uint64
+	hasOwnAge bool
+	// target is nil unless a rebalance has begun.
+	chains, target vbmap.Map
+	// nodes has the servers that are up.
+	nodes map[string]health.Memory
+}
+
+// producersOf returns the nodes whose actives are replicated to a node, or are about to be.
+func (f facts) producersOf(node string) map[string]bool {
+	producers := map[string]bool{}
+	for vb, chain := range f.chains {
+		if chain.Active() != node && (chain.Contains(node) || vb < len(f.target) && f.target[vb].Contains(node)) {
+			producers[chain.Active()] = true
+		}
+	}
+	return producers
+}
+
+// change has the settings that one engine should get. Settings that are zero stay as they are.
+type change struct {
+	age       time.Duration
+	low, high int
+	quota     uint64
+	// restoresQuota sets the stored quota. It is repeated until [machine.handleRestored] is called.
+	restoresQuota bool
+}
+
+// machine decides the settings of one cache. It starts from the values that the engines report, so
+// it also copes with restarted engines, failed commands and the changes of an earlier manager.
+type machine map[string]*nodeState
+
+type nodeState struct {
+	// last is the previous change, which the health checks may not show yet.
+	last change
+	// ageNeeded and watermarksNeeded are the last times at which these settings couldn't be raised.
+	ageNeeded, watermarksNeeded time.Time
+	// roomy is the last time at which the node wasn't crowded.
+	roomy time.Time
+	// relieved is when its producers were last made to evict, and items is its document count then.
+	relieved time.Time
+	items    uint64
+	// extended is when its quota was last extended, and isExtended holds until that is taken back.
+	extended   time.Time
+	isExtended bool
+}
+
+// decide returns the changes by node.
+func (m machine) decide(f facts) map[string]change {
+	maps.DeleteFunc(m, func(name string, n *nodeState) bool { _, up := f.nodes[name]; return !up && !n.isExtended })
+	crowding, cuts := map[string]bool{}, map[string]int{}
+	for name, memory := range f.nodes {
+		if m[name] == nil {
+			m[name] = &nodeState{ageNeeded: f.at, watermarksNeeded: f.at, roomy: f.at}
+		}
+		if !f.isCrowded(memory) {
+			m[name].roomy, m[name].items = f.at, 0
+			continue
+		}
+		producers := f.producersOf(name)
+		maps.Copy(crowding, producers)
+		if m[name].requestEviction(f.at, memory) {
+			excess := int(100*memory.Ephemeral.Unevictable/f.quota) - defaultHigh
+			for producer := range producers {
+				cuts[producer] = max(cuts[producer], watermarkStep, excess/2) // an eviction goes well below the high watermark
+			}
+		}
+	}
+	changes := map[string]change{}
+	for name, memory := range f.nodes {
+		n := m[name]
+		if crowding[name] {
+			n.watermarksNeeded = f.at
+		}
+		c := change{age: n.nextAge(f, memory), restoresQuota: n.isExtended}
+		c.low, c.high = n.nextWatermarks(f, memory, cuts[name])
+		if c.quota = n.extendQuota(f, memory); c == n.last {
+			c = change{}
+		}
+		if n.last = c; c != (change{}) {
+			changes[name] = c
+		}
+	}
+	return changes
+}
+
+func (m machine) handleRestored(node string) { m[node].isExtended = false }
+
+// isCrowded reports whether a node needs other nodes to evict. That is no cure for tombstones.
+func (f facts) isCrowded(memory health.Memory) bool {
+	return memory.Ephemeral.Unevictable > f.quota/100*defaultHigh && !memory.IsFullOfTombstones()
+}
+
+// requestEviction reports whether the producers of a crowded node should evict now. They don't if
+// their last eviction hasn't reached the node, or a broken replication would empty the cache.
+func (n *nodeState) requestEviction(now time.Time, memory health.Memory) bool {
+	mayPass := now.Sub(n.roomy) < crowdedAfter && memory.Used <= memory.Full
+	if mayPass || now.Sub(n.relieved) < reactionTime || memory.Items == n.items {
+		return false
+	}
+	n.relieved, n.items = now, memory.Items
+	return true
+}
+
+func (n *nodeState) nextAge(f facts, memory health.Memory) time.Duration {
+	if f.hasOwnAge {
+		return 0
+	}
+	current, wanted := memory.Ephemeral.TombstoneAge, tombstoneAges[0].age
+	isUnderPressure := memory.Used > f.quota/100*uint64(memory.Ephemeral.LowWatermark)/2
+	for _, step := range tombstoneAges {
+		if isUnderPressure && memory.Ephemeral.Tombstones >= f.quota/100*step.percent {
+			wanted = step.age
+		}
+	}
+	if wanted > current && f.at.Sub(n.ageNeeded) < lengthenAfter {
+		return 0
+	}
+	n.ageNeeded = f.at
+	if wanted < current {
+		return wanted
+	}
+	for _, step := range slices.Backward(tombstoneAges) {
+		if current < step.age && step.age <= wanted {
+			return step.age
+		}
+	}
+	return 0
+}
+
+// nextWatermarks takes the percentage of the quota that the node must free for others, if any.
+func (n *nodeState) nextWatermarks(f facts, memory health.Memory, cut int) (low, high int) {
+	high = memory.Ephemeral.HighWatermark
+	switch {
+	case cut > 0:
+		high = max(minHigh, min(high, int(100*memory.Used/f.quota))-cut)
+	case high < defaultHigh && f.at.Sub(n.watermarksNeeded) >= raiseAfter:
+		high, n.watermarksNeeded = min(defaultHigh, high+watermarkStep), f.at
+	}
+	if low = high * defaultLow / defaultHigh; low == memory.Ephemeral.LowWatermark && high == memory.Ephemeral.HighWatermark {
+		return 0, 0
+	}
+	return low, high
+}
+
+// extendQuota returns a higher quota for a node whose replications have paused, and otherwise 0.
+func (n *nodeState) extendQuota(f facts, memory health.Memory) uint64 {
+	isPaused := f.isCrowded(memory) && memory.Used > memory.Full
+	if !isPaused || memory.Quota != f.quota || n.isExtended || f.at.Sub(n.extended) < reactionTime {
+		return 0
+	}
+	n.extended, n.isExtended = f.at, true
+	return f.quota + f.quota/4
+}

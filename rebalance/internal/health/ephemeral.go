@@ -1,0 +1,77 @@
+package health
+
+import (
+	"math"
+	"strconv"
+	"time"
+)
+
+// Ephemeral is the part of [Memory] that only ephemeral buckets have. Since 0.8.
+type Ephemeral struct {
+	// Tombstones is an estimate of their memory, and TombstoneAge is how long the engine keeps them.
+	Tombstones   uint64
+	TombstoneAge time.Duration
+	// Above HighWatermark, a cache evicts documents down to LowWatermark. Both are percentages of the
+	// quota, and 0 unless the bucket is a cache.
+	LowWatermark, HighWatermark int
+	// Unevictable is the usage that a cache would have after an eviction. Engines only evict from
+	// active copies, and only until those fit into their share of the low watermark.
+	Unevictable uint64
+}
+
+// IsCache reports whether the bucket deletes documents to make room.
+func (m Memory) IsCache() bool { return m.Ephemeral.HighWatermark > 0 }
+
+// IsFullOfTombstones reports whether the bucket is nearly full, and at least half of it is tombstones.
+func (m Memory) IsFullOfTombstones() bool {
+	return m.Used > m.Quota/10*7 && m.Ephemeral.Tombstones >= m.Used/2
+}
+
+func (f statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephemeral) {
+	age, err := strconv.ParseInt(f["ep_ephemeral_metadata_purge_age"], 10, 32)
+	if err != nil || f["ep_bucket_type"] != "ephemeral" {
+		return e
+	}
+	e.TombstoneAge = time.Duration(age) * time.Second
+	inAllCopies := func(name string) uint64 {
+		return number("vb_active_"+name) + number("vb_replica_"+name) + number("vb_pending_"+name)
+	}
+	// A tombstone has the same key and metadata as a document.
+	tombstones := inAllCopies("seqlist_deleted_count")
+	e.Tombstones = tombstones * (inAllCopies("meta_data_memory") / max(tombstones+m.Items, 1))
+	if m.Ejects != EjectsDocuments {
+		return e
+	}
+	e.LowWatermark, e.HighWatermark = f.percentage("ep_mem_low_wat_percent"), f.percentage("ep_mem_high_wat_percent")
+	e.Unevictable = m.Used
+	if actives := number("vb_active_num"); actives > 0 {
+		share := number("ep_mem_low_wat") / inAllCopies("num") * actives
+		e.Unevictable = min(m.Used, number("vb_replica_itm_memory")+number("vb_pending_itm_memory")+share)
+	}
+	return e
+}
+
+// percentage converts a fraction. It returns 0 if the engine doesn't report a number.
+func (f statistics) percentage(key string) int {
+	fraction, _ := strconv.ParseFloat(f[key], 64)
+	return int(math.Round(100 * fraction))
+}
+
+// Caches returns the last known memory usage of all caches, by bucket and node.
+func (m *Monitor) Caches() map[string]map[string]Memory {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	caches := map[string]map[string]Memory{}
+	for node, buckets := range m.usage {
+		for bucket, usage := range buckets {
+			if !usage.Memory.IsCache() {
+				continue
+			}
+			if caches[bucket] == nil {
+				caches[bucket] = map[string]Memory{}
+			}
+			caches[bucket][node] = usage.Memory
+		}
+	}
+	return caches
+}
