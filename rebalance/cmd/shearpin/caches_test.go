@@ -208,7 +208,7 @@ func (d *drill) writeNewKeys(bucket string, rate, size int) (stop func() writeCo
 			}
 		}
 	})
-	d.t.Cleanup(writer.Wait)
+	d.t.Cleanup(func() { writer.Wait(); d.t.Logf("%s: %v", bucket, counts) })
 	return func() writeCounts { cancel(); writer.Wait(); return counts }
 }
 
@@ -255,7 +255,7 @@ func TestCacheEnduresFaultsBesideAPersistentBucket(t *testing.T) {
 			round, d.numbers("curr_items"), d.numbers("mem_used"), d.numbers("ep_ephemeral_metadata_purge_age"))
 	}
 	counts := stopCache()
-	t.Logf("cache: %v\norders: %v", counts, stopOrders())
+	stopOrders()
 	assert.Less(t, counts.share(counts.refused), 0.05)
 	d.run("verify cache")
 	d.run("verify orders")
