@@ -1,7 +1,6 @@
 package hosts
 
 import (
-	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -17,7 +16,11 @@ func TestAnotherOperatorTakesOverARollingRestart(t *testing.T) {
 		c.run("shearpin machines restart --yes --abandon --folder other; shearpin wait --settled")
 	})
 	c.restarts("shearpin-engine", "it is continued", func() {
-		said, err := c.launch(restart, `(?m)^working$`)(syscall.SIGKILL)
+		end := c.launch(restart, `(?m)^working$`)
+		for _, h := range c.hosts {
+			h.hangUp()
+		}
+		said, err := end(0)
 		require.Error(c.t, err, said)
 		for _, h := range c.hosts {
 			h.hangUp()
