@@ -133,7 +133,7 @@ var crashes = map[string]func(){"panic": func() { panic(errBoom) }, "goexit": ru
 // Wherever user code panics or calls runtime.Goexit, its process is dead afterwards: one Down, one Exit, one outcome
 // per call, the name free, nothing lingering, and the system keeps running. In half of the rounds the process is killed
 // as well.
-func TestCrashesUnderAttack(t *testing.T) {
+func TestCrashesUnderStress(t *testing.T) {
 	for _, where := range callbackPlaces {
 		for how, crash := range crashes {
 			t.Run(where+"/"+how, func(t *testing.T) {
@@ -200,7 +200,7 @@ func crashOnce(t *testing.T, sys *actors.System, rng *rand.Rand, p *anywhere, ki
 
 // A callback that does not return is killed for everybody at once: monitors, links, callers, the name, Done. Its
 // context has ended, it counts as lingering, and nothing it does afterwards reaches anybody, wherever it was stuck.
-func TestStuckCallbacksUnderAttack(t *testing.T) {
+func TestStuckCallbacksUnderStress(t *testing.T) {
 	for _, where := range callbackPlaces {
 		switch where {
 		case "log handler", "error text", "FormatStatus", "wrap":
@@ -312,7 +312,7 @@ func haunt(t *testing.T, c *actors.Context, other *actors.PID) {
 // A bus's wrap function is the subscriber's code in the publisher's goroutine. A crash in it ends the subscriber, and
 // the others still get their events. Goexit ends the publisher's goroutine too, because Go cannot stop it, but the bus
 // keeps working.
-func TestFaultyWrapEndsItsSubscriber(t *testing.T) {
+func TestAPanicInWrapCrashesTheSubscriber(t *testing.T) {
 	for name, f := range map[string]struct {
 		wrap  func(int) any
 		check func(*testing.T, error)

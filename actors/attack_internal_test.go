@@ -60,7 +60,7 @@ func TestUnlinkFromADyingProcess(t *testing.T) {
 }
 
 // A dead process whose callback is still running cannot cut a link whose signal is still to come.
-func TestTheDeadDoNotUnlink(t *testing.T) {
+func TestADeadProcessCannotUnlink(t *testing.T) {
 	s := NewSystem(Options{})
 	p, victim := startActing(t, s), startActing(t, s)
 	linkInternally(t, p, victim)
@@ -116,7 +116,7 @@ func TestStartOfADyingProcess(t *testing.T) {
 }
 
 // What a process passed to Continue and did not live to handle is dropped.
-func TestTheDeadDoNotContinue(t *testing.T) {
+func TestADeadProcessRunsNoContinuation(t *testing.T) {
 	s := NewSystem(Options{})
 	for _, end := range []func(*Context){
 		func(c *Context) { c.Exit(c.Self(), Killed) },

@@ -181,7 +181,7 @@ func (c *diaryChecker) finish() {
 }
 
 // The checker finds the faults it is meant to find.
-func TestDiaryCheckerFindsFaults(t *testing.T) {
+func TestTheHistoryCheckerDetectsViolations(t *testing.T) {
 	sys := newSystem(t)
 	probe, watcher := start(t, sys, true)
 	_, gone := start(t, sys, false)

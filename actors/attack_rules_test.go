@@ -93,7 +93,7 @@ func startDiary(t *testing.T, sys *actors.System) (*keepingDiary, *actors.PID) {
 
 // A monitor that is removed while its process dies gives either no Down or one before the removal; a monitor that is
 // not removed gives exactly one.
-func TestDemonitorUnderAttack(t *testing.T) {
+func TestDemonitorUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
 		diary, pid := startDiary(t, sys)
@@ -137,7 +137,7 @@ func settle2(t *testing.T, pid *actors.PID) {
 }
 
 // A link to a dying or dead process gives one Exit, or kills a process that does not trap exits.
-func TestLinkToTheDyingUnderAttack(t *testing.T) {
+func TestLinkToADyingProcessUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
 		diary, pid := startDiary(t, sys)
@@ -164,7 +164,7 @@ func TestLinkToTheDyingUnderAttack(t *testing.T) {
 
 // Two linked processes die of different causes while both cut the link, and a third is linked to each: the third hears
 // of each death once, with the true reason, and no table leaks.
-func TestLinksCutWhileBothDieUnderAttack(t *testing.T) {
+func TestUnlinkWhileBothProcessesDie(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
 		diary, pid := startDiary(t, sys)
@@ -214,7 +214,7 @@ func crowd(t *testing.T, sys *actors.System) (members []*actors.PID, watch, join
 }
 
 // A process that is alive when Unlink has returned does not die of the other's death, however close that is.
-func TestUnlinkUnderAttack(t *testing.T) {
+func TestUnlinkUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	members, _, join := crowd(t, sys)
 	for range *attacks {
@@ -249,7 +249,7 @@ func TestUnlinkUnderAttack(t *testing.T) {
 
 // A dead process that is still in its callback cuts no link and answers no call whose other end has yet to hear of the
 // death.
-func TestTheDeadReachNobodyUnderAttack(t *testing.T) {
+func TestADeadProcessSendsNothingUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	_, watch, join := crowd(t, sys)
 	alive := len(sys.Processes())
@@ -305,7 +305,7 @@ func (k *keepingCalls) HandleInfo(c *actors.Context, msg any) error {
 
 // Whatever one process does to another arrives in order (messages, casts, signals, replies, the news of its death),
 // whatever cuts it short.
-func TestSignalOrderUnderAttack(t *testing.T) {
+func TestSignalOrderUnderStress(t *testing.T) {
 	long.Only(t)
 	sys, rng := newSystem(t), seeded()
 	for range *attacks / 2 {
@@ -352,7 +352,7 @@ func TestSignalOrderUnderAttack(t *testing.T) {
 }
 
 // After Kill has returned, the process handles nothing more than what it is in the middle of.
-func TestKilledHandlesNothingMoreUnderAttack(t *testing.T) {
+func TestAKilledProcessHandlesNoMoreMessages(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
 		_, pid := start(t, sys, false)
@@ -376,7 +376,7 @@ func TestKilledHandlesNothingMoreUnderAttack(t *testing.T) {
 }
 
 // Whoever hears of a death, by whatever means, finds the name free, or taken by another who heard too.
-func TestNamesUnderAttack(t *testing.T) {
+func TestNameRegistrationUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
 		_, victim := start(t, sys, false, actors.WithName("x"))
@@ -454,7 +454,7 @@ func (h *linkingHearer) HandleCall(c *actors.Context, from actors.From, msg any)
 
 // Callers give up at any moment, and their calls are answered twice and in any order: each gets its own reply or its
 // own error, and late replies are dropped.
-func TestLateRepliesUnderAttack(t *testing.T) {
+func TestLateRepliesUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	var mu sync.Mutex
 	var kept []func()
@@ -521,7 +521,7 @@ func TestLateRepliesUnderAttack(t *testing.T) {
 }
 
 // A process that calls or stops itself gets an error at once, whatever its state.
-func TestCallsToOneselfUnderAttack(t *testing.T) {
+func TestSelfCallsUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
 		_, pid := start(t, sys, false)

@@ -71,7 +71,7 @@ func TestBusForward(t *testing.T) {
 }
 
 // A forward ends with its process, and forwarding to a dead process does nothing.
-func TestBusForgetsTheDead(t *testing.T) {
+func TestBusRemovesDeadSubscribers(t *testing.T) {
 	sys := newSystem(t)
 	bus := actors.NewBus[int]()
 	asked := 0
@@ -89,7 +89,7 @@ func TestBusForgetsTheDead(t *testing.T) {
 }
 
 // All subscribers see the same order, whoever publishes.
-func TestBusHasOneOrder(t *testing.T) {
+func TestBusSubscribersSeeTheSameOrder(t *testing.T) {
 	sys := newSystem(t)
 	bus := actors.NewBus[int]()
 	a, aPID := start(t, sys, false)

@@ -143,7 +143,7 @@ func TestCallWithAContextThatHasEnded(t *testing.T) {
 	require.Empty(t, probe.Received())
 }
 
-func TestFromKnowsTheCaller(t *testing.T) {
+func TestFromIdentifiesTheCaller(t *testing.T) {
 	sys := newSystem(t)
 	callers := make(chan *actors.PID, 3)
 	pid := startAnswering(t, sys, func(_ *actors.Context, from actors.From, _ any) error {

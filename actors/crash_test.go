@@ -118,7 +118,7 @@ func TestCrashReportShowsLogValues(t *testing.T) {
 }
 
 // A crash report names the type of what the callback was given; only a call also names its caller.
-func TestCrashReportKnowsTheLastMessage(t *testing.T) {
+func TestCrashReportIncludesTheLastMessage(t *testing.T) {
 	clock := actortest.NewClock(time.Unix(0, 0))
 	var out bytes.Buffer
 	sys := actortest.NewSystem(t, actors.Options{Clock: clock, Logger: slog.New(slog.NewJSONHandler(&out, nil))})
@@ -195,7 +195,7 @@ func (s *lastMessages) HandleInfo(c *actors.Context, msg any) error {
 }
 
 // A crash report that nobody would see is not built.
-func TestCrashReportThatIsNotWanted(t *testing.T) {
+func TestCrashReportCanBeSuppressed(t *testing.T) {
 	sys := newSystem(t)
 	pid, err := sys.Start(t.Context(), newSafe(func(*safe, actors.Status) actors.Status { t.Error("not asked for"); return actors.Status{} }))
 	require.NoError(t, err)
@@ -208,7 +208,7 @@ type panicking struct{ slog.Handler }
 
 func (panicking) Handle(context.Context, slog.Record) error { panic("log") }
 
-func TestFaultyLogHandlerDoesNotHurt(t *testing.T) {
+func TestAFaultyLogHandlerIsHarmless(t *testing.T) {
 	sys := actortest.NewSystem(t, actors.Options{Logger: slog.New(panicking{slog.NewTextHandler(&bytes.Buffer{}, nil)})})
 	probe, watcher := start(t, sys, false)
 	_, pid := start(t, sys, false)

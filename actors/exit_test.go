@@ -54,7 +54,7 @@ func (p *callbacks) Terminate(_ *actors.Context, reason error) {
 
 // As in OTP, every way to end in every callback gives the reason to monitors, links, callers and Terminate. Init is
 // covered by TestOTP_loop_start_fail.
-func TestEndsOfCallbacks(t *testing.T) {
+func TestWaysForACallbackToExit(t *testing.T) {
 	ends := map[string]struct {
 		do    func() error
 		check func(*testing.T, error)

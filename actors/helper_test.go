@@ -39,7 +39,7 @@ func TestGo(t *testing.T) {
 }
 
 // A crash in a goroutine started by Go is a crash of its process, and Terminate runs.
-func TestGoThatCrashes(t *testing.T) {
+func TestACrashInAHelperGoroutine(t *testing.T) {
 	for name, f := range map[string]struct {
 		fn    func(context.Context) any
 		check func(*testing.T, error)

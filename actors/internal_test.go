@@ -23,7 +23,7 @@ func (l *list[T]) all() (all []T) {
 }
 
 // The list behaves like a slice.
-func TestListAgainstSlice(t *testing.T) {
+func TestListBehavesLikeASlice(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	var l, other list[*entry]
 	var model []*entry
@@ -184,7 +184,7 @@ func (linking) HandleCall(c *Context, from From, msg any) error {
 }
 
 // A reply given after the first watcher has heard of the death does not count, even if the caller has not heard yet.
-func TestNoAnswerFromTheDead(t *testing.T) {
+func TestADeadProcessCannotReply(t *testing.T) {
 	s := NewSystem(Options{})
 	p, err := s.Start(t.Context(), linking{})
 	require.NoError(t, err)
@@ -278,7 +278,7 @@ func (acting) HandleCall(c *Context, from From, msg any) error {
 }
 
 // A dead process keeps no references to what it worked with.
-func TestTheDeadKeepNothing(t *testing.T) {
+func TestDeadProcessesReleaseTheirMemory(t *testing.T) {
 	s := NewSystem(Options{})
 	for _, end := range []func(*PID){
 		func(p *PID) { p.Kill() },

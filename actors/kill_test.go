@@ -96,7 +96,7 @@ func TestKilledWhileItCalls(t *testing.T) {
 	}
 }
 
-func TestLingeringCountsHelpers(t *testing.T) {
+func TestLingeringCountsHelperGoroutines(t *testing.T) {
 	sys := newSystem(t)
 	_, pid := start(t, sys, false)
 	leave := make(chan struct{})

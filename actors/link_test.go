@@ -19,7 +19,7 @@ func unlink(t testing.TB, by, target *actors.PID) {
 	})
 }
 
-func TestLinksDieTogether(t *testing.T) {
+func TestLinkedProcessesDieTogether(t *testing.T) {
 	sys := newSystem(t)
 	for _, reason := range []error{errBoom, actors.Shutdown, actors.Killed} {
 		_, a := start(t, sys, false)
@@ -37,7 +37,7 @@ func TestLinksDieTogether(t *testing.T) {
 // A dying process tells those it started before it tells its own parent, whichever was linked first. Otherwise a
 // supervisor that restarts it would find them still alive and holding their names. Here all of them die of it, in the
 // order in which they are told.
-func TestChildrenHearBeforeTheParent(t *testing.T) {
+func TestChildrenAreNotifiedBeforeTheParent(t *testing.T) {
 	sys := newSystem(t)
 	_, top := start(t, sys, false)
 	var middle, below *actors.PID

@@ -14,7 +14,7 @@ import (
 )
 
 // A process that dies needs no answers: its requests end, and whoever waits for one of them is told.
-func TestPendingOfADeadProcess(t *testing.T) {
+func TestPendingRequestToADeadProcess(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 2)}
 	callee, err := sys.Start(t.Context(), keeper)
@@ -50,7 +50,7 @@ func TestPendingOfADeadProcess(t *testing.T) {
 
 // Answer, abandonment, the deaths of both and the wait itself at the same moment: there is one outcome, and everybody
 // sees the same.
-func TestPendingUnderAttack(t *testing.T) {
+func TestPendingRequestsUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	for i := range 500 {
 		keeper := &keeper{froms: make(chan actors.From, 1)}
@@ -94,7 +94,7 @@ func TestPendingUnderAttack(t *testing.T) {
 }
 
 // Many answers at once, taken by one receiver: each arrives once.
-func TestCollectionUnderAttack(t *testing.T) {
+func TestRequestCollectionUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	keeper := &keeper{froms: make(chan actors.From, 200)}
 	callee, err := sys.Start(t.Context(), keeper)

@@ -67,7 +67,7 @@ func TestPoolSurvivesGoexit(t *testing.T) {
 }
 
 // A system that is dropped without Close is collected, and its goroutines end.
-func TestForgottenSystemKeepsNoGoroutines(t *testing.T) {
+func TestAnUnreferencedSystemLeaksNoGoroutines(t *testing.T) {
 	var p *pool
 	func() {
 		s := NewSystem(Options{})

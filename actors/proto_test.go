@@ -182,7 +182,7 @@ func TestWatchesAndRequestsThatRaceWithTheDeath(t *testing.T) {
 	})
 }
 
-func TestWatchingTwiceIsWatchingOnce(t *testing.T) {
+func TestWatchIsIdempotent(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, _ := p.echo()
 		twice, log := p.spawn()
@@ -197,7 +197,7 @@ func TestWatchingTwiceIsWatchingOnce(t *testing.T) {
 	})
 }
 
-func TestMessagesToTheDeadAreDeadLetters(t *testing.T) {
+func TestMessagesToDeadProcessesAreDeadLetters(t *testing.T) {
 	inProgram(t, func(t *testing.T, p *program) {
 		pid, _ := p.echo()
 		used := pid.Actor() // it keeps a pointer to the process

@@ -56,7 +56,7 @@ func replyLast(t *testing.T, terminate func(), check func(*testing.T, error)) {
 }
 
 // A process that has not ended yet, or is prevented from ending, sends no last reply.
-func TestReplyLastWaitsForTheEnd(t *testing.T) {
+func TestReplyLastWaitsForTheExit(t *testing.T) {
 	sys := newSystem(t)
 	probe := &stopping{terminate: func() {}}
 	pid, err := sys.Start(t.Context(), probe)
@@ -82,7 +82,7 @@ func TestReplyLastWaitsForTheEnd(t *testing.T) {
 
 // The last reply may belong to a call of another process, which lives on. If the process that owes it is killed before
 // Terminate, nobody is told that Terminate has run.
-func TestReplyLastToAnothersCaller(t *testing.T) {
+func TestReplyLastToTheCallerOfAnotherProcess(t *testing.T) {
 	for name, kill := range map[string]bool{"killed": true, "not killed": false} {
 		t.Run(name, func(t *testing.T) {
 			sys := newSystem(t)

@@ -88,7 +88,7 @@ func TestRequesterDies(t *testing.T) {
 }
 
 // Answer, deadline, the callee's death and the requester's death at the same moment.
-func TestRequestsUnderAttack(t *testing.T) {
+func TestRequestsUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	for i := range 500 {
 		keeper := &keeper{froms: make(chan actors.From, 1)}

@@ -86,7 +86,7 @@ func TestStartMonitor(t *testing.T) {
 	require.Len(t, starter.Received(), 1)
 }
 
-func TestNameIsTakenOnce(t *testing.T) {
+func TestANameCanOnlyBeRegisteredOnce(t *testing.T) {
 	sys := newSystem(t)
 	_, first := start(t, sys, false, actors.WithName("x"))
 	_, err := sys.Start(t.Context(), actortest.NewProbe(), actors.WithName("x"))

@@ -99,7 +99,7 @@ func TestIdleProcessesHaveNoGoroutine(t *testing.T) {
 }
 
 // An idle process frees the memory of its biggest burst. (In Proto.Actor's mailbox it stays for good.)
-func TestIdleProcessKeepsNoBurst(t *testing.T) {
+func TestAnIdleProcessFreesItsMailboxAfterABurst(t *testing.T) {
 	sys := newSystem(t)
 	pid, err := sys.Start(t.Context(), &callbacks{told: make(chan error, 1)})
 	require.NoError(t, err)

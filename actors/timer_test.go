@@ -55,7 +55,7 @@ func TestTimerStop(t *testing.T) {
 }
 
 // Stop at the moment the timer fires: the message is handled if and only if Stop reported that it came too late.
-func TestTimerStopUnderAttack(t *testing.T) {
+func TestTimerStopUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	for i := range 500 {
 		probe, pid := start(t, sys, false)

@@ -19,17 +19,17 @@ import (
 // Bugs and traps measured in Proto.Actor, under their numbers, with the tests which show that users of this package cannot
 // hit them. Those about supervision (E2, E9, E13, E15, E16, E17, the producer, #299, #391) are in supervisor/traps_test.go.
 //
-//	E1   a panic while stopping loses the stop           TestCrashesUnderAttack, TestStopThatFails
-//	E2   after one in Stopped the parent is never told   TestCrashesUnderAttack, TestOTP_undef_in_terminate
-//	E3   a parent that also watches is told twice        a link and a monitor have a message each: TestEndsOfCallbacks
-//	E4   Terminated overtakes earlier messages           TestSignalOrder, TestSignalOrderUnderAttack
+//	E1   a panic while stopping loses the stop           TestCrashesUnderStress, TestStopThatFails
+//	E2   after one in Stopped the parent is never told   TestCrashesUnderStress, TestOTP_undef_in_terminate
+//	E3   a parent that also watches is told twice        a link and a monitor have a message each: TestWaysForACallbackToExit
+//	E4   Terminated overtakes earlier messages           TestSignalOrder, TestSignalOrderUnderStress
 //	E7   a message during the start panics the sender    TestMessagesDuringInitComeAfterIt, TestInitIsAlwaysFirst
-//	E8   runtime.Goexit in Receive leaves a zombie       TestEndsOfCallbacks, TestCrashesUnderAttack
-//	E14  two Watch of a dead target give two Terminated  one Down per monitor: TestMonitor, TestDemonitorUnderAttack
+//	E8   runtime.Goexit in Receive leaves a zombie       TestWaysForACallbackToExit, TestCrashesUnderStress
+//	E14  two Watch of a dead target give two Terminated  one Down per monitor: TestMonitor, TestDemonitorUnderStress
 //	E15  a blocked child blocks its parent's stop        TestKilledInACallbackThatDoesNotReturn
-//	E21  an idle actor keeps its biggest queue           TestInbox, TestIdleProcessKeepsNoBurst
-//	R2   two answers to one future are a data race       TestCall, TestLateRepliesUnderAttack
-//	R4   so are a repeated message and its cancel        TestTimerStopUnderAttack, TestStorm
+//	E21  an idle actor keeps its biggest queue           TestInbox, TestAnIdleProcessFreesItsMailboxAfterABurst
+//	R2   two answers to one future are a data race       TestCall, TestLateRepliesUnderStress
+//	R4   so are a repeated message and its cancel        TestTimerStopUnderStress, TestStorm
 //	R7   abandoned futures stay until their timeout      TestTablesDoNotGrow, TestRequesterDies
 //
 // Not tested, because there is nothing to test:
@@ -38,11 +38,11 @@ import (
 //	                                         (TestBusSubscription), and an idle process has no goroutine (TestIdleProcessesHaveNoGoroutine)
 //	E12  a priority mailbox ignores requests there are no priorities: one queue, in the order of arrival (TestOTP_cast)
 //	R1   tell, request, stop: clean          not a trap; TestStorm runs them under the race detector
-//	R5   reply against timeout: clean        not a trap; TestReplyRacesWithTheDeadline, TestLateRepliesUnderAttack
+//	R5   reply against timeout: clean        not a trap; TestReplyRacesWithTheDeadline, TestLateRepliesUnderStress
 //	R6   the same with futures: clean        not a trap; there are no futures
 //	-    RootContext.Request is Send         PID.Call works from any goroutine (TestCall)
 //	-    no context.Context                  every process has one (TestKilledInACallbackThatDoesNotReturn)
-//	-    own system messages are unknown     signals use the same single queue (TestSignalOrderUnderAttack)
+//	-    own system messages are unknown     signals use the same single queue (TestSignalOrderUnderStress)
 //	-    #351 StopFuture's fixed timeout     PID.Stop takes the caller's context (TestStopThatFails)
 //	-    #838 ping/pong became slower        measured in test/bench
 

@@ -15,7 +15,7 @@ import (
 )
 
 // Only one of the four combinations breaks a replication: the consumer gets documents that it can't read.
-func TestOnlyAProducerThatCompressesForAConsumerThatCannotReadItIsAMismatch(t *testing.T) {
+func TestSnappyMismatchOnlyIfTheConsumerCannotDecompress(t *testing.T) {
 	replication := Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}
 	for _, consumer := range []bool{true, false} {
 		for _, producer := range []bool{true, false} {
@@ -36,7 +36,7 @@ func TestOnlyAProducerThatCompressesForAConsumerThatCannotReadItIsAMismatch(t *t
 	}
 }
 
-func TestAConsumerThatHasLearntSnappyIsAskedAgain(t *testing.T) {
+func TestSnappyIsRenegotiatedOnceTheConsumerSupportsIt(t *testing.T) {
 	var s compression
 	s.atConsumer(false)
 	require.True(t, s.refused())

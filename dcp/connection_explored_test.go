@@ -13,7 +13,7 @@ import (
 
 // Bugs found by the exploration in test/explore, one test each.
 
-func TestATakeoversLimitBeginsWithItsAddAnswer(t *testing.T) {
+func TestTheTakeoverTimeoutStartsAtTheAddStreamResponse(t *testing.T) {
 	s := newScript(t)
 	limits := Limits{}.withDefaults()
 	s.request(streamChange{VB: 3, Kind: opTakeover})
@@ -29,7 +29,7 @@ func TestATakeoversLimitBeginsWithItsAddAnswer(t *testing.T) {
 	assert.Equal(t, []uint16{3}, timeout.VBs)
 }
 
-func TestAnEndBeforeTheAddAnswerOfACompleteTakeoverLeavesNothingBehind(t *testing.T) {
+func TestAnEarlyStreamEndOfACompletedTakeoverLeaksNoState(t *testing.T) {
 	s := newScript(t)
 	id := s.request(streamChange{VB: 3, Kind: opTakeover})
 	s.streamReq(3, 1)
@@ -43,7 +43,7 @@ func TestAnEndBeforeTheAddAnswerOfACompleteTakeoverLeavesNothingBehind(t *testin
 	assert.Empty(t, s.m.byStream)
 }
 
-func TestTheReplyIsTheTruthAboutAStreamThatWasThereBefore(t *testing.T) {
+func TestTheReplyReportsTheStateOfAnExistingStream(t *testing.T) {
 	s := newScript(t)
 	s.live(1, 1)
 	id := s.call(opAdd, 1, 2)
@@ -59,7 +59,7 @@ func TestTheReplyIsTheTruthAboutAStreamThatWasThereBefore(t *testing.T) {
 	assert.Len(t, s.ended, 2, "a call that is answered is told nothing more")
 }
 
-func TestTheReplyIsTheTruthAboutAStreamThatAnotherCallHasClosed(t *testing.T) {
+func TestTheReplyReportsAStreamThatAnotherCallClosed(t *testing.T) {
 	s := newScript(t)
 	id := s.call(opAdd, 1, 2)
 	s.streamReq(1, 1)
@@ -85,7 +85,7 @@ func TestTheReplyIsTheTruthAboutAStreamThatAnotherCallHasClosed(t *testing.T) {
 
 // Frames that the machine acts on must have a valid layout. Anything else crashes the connection, with the header in
 // the reason.
-func TestFramesThatAreActedUponAreReadStrictly(t *testing.T) {
+func TestHandledFramesAreParsedStrictly(t *testing.T) {
 	end := func(change func(*mcbp.Packet)) *mcbp.Packet {
 		p := &mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd, VBucket: 3, Opaque: streamOpaque(1), Extras: []byte{0, 0, 0, 2}}
 		change(p)
@@ -129,7 +129,7 @@ func TestFramesThatAreActedUponAreReadStrictly(t *testing.T) {
 }
 
 // The same goes for answers: otherwise the status of some other frame would be believed.
-func TestAnswersThatAreActedUponAreReadStrictly(t *testing.T) {
+func TestHandledResponsesAreParsedStrictly(t *testing.T) {
 	opaque := func(s *script, op mcbp.Opcode) mcbp.Opaque { return s.last(relay.Consumer, op, 3).Opaque() }
 	add := func(s *script) *mcbp.Packet {
 		s.call(opAdd, 3)
@@ -196,7 +196,7 @@ func TestAnswersThatAreActedUponAreReadStrictly(t *testing.T) {
 }
 
 // Real engines may add the stream or an explanation to a refusal.
-func TestRefusalsMaySayMore(t *testing.T) {
+func TestErrorResponsesMayHaveABody(t *testing.T) {
 	for _, extras := range [][]byte{nil, {0, 0, 0, 1}} {
 		for _, text := range []string{"", `{"error":{"context":"why"}}`} {
 			s := newScript(t)

@@ -244,7 +244,7 @@ func TestAnAnswerOfTheWrongKindIsUnknown(t *testing.T) {
 	require.ErrorAs(t, s.crash, &unknown)
 }
 
-func TestTheReplyIsTheTruth(t *testing.T) {
+func TestTheReplyMatchesTheStreamState(t *testing.T) {
 	s := newScript(t)
 	id := s.call(opAdd, 1, 2)
 	s.streamReq(1, 1)
@@ -305,7 +305,7 @@ func TestRollbackRepeatsTheStreamRequest(t *testing.T) {
 	})
 }
 
-func TestCloseIsClosedWhateverSaysSo(t *testing.T) {
+func TestAnyConfirmationCompletesAClose(t *testing.T) {
 	for _, status := range []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusKeyNotFound, mcbp.StatusStreamNotFound} {
 		s := newScript(t)
 		s.live(7, 1)
@@ -321,7 +321,7 @@ func TestCloseIsClosedWhateverSaysSo(t *testing.T) {
 	}
 }
 
-func TestProgressKeepsAnAddAlive(t *testing.T) {
+func TestProgressExtendsTheAddStreamTimeout(t *testing.T) {
 	limit := Limits{}.withDefaults().Add
 	s := newScript(t)
 	s.call(opAdd, 7)
@@ -375,7 +375,7 @@ func TestDeadlinesRunFromTheLastByteWritten(t *testing.T) {
 }
 
 // A producer that comes back with less data than its replicas would have them rolled back.
-func TestAStreamThatIsToKeepTheCopyIsNotAddedIfThatWouldRollBack(t *testing.T) {
+func TestAStreamThatForbidsRollbackIsRefusedIfItNeedsOne(t *testing.T) {
 	s := newScript(t)
 	call := s.request(streamChange{VB: 7, Kind: opResume})
 	s.streamReq(7, 1)
@@ -428,7 +428,7 @@ func TestARollbackIsAllowedOnlyOverTheConnectionThatRefusedIt(t *testing.T) {
 }
 
 // The producer was killed after its replica had caught up, and would have that follow it before it takes over.
-func TestATakeoverThatIsToKeepTheCopyRollsNothingBack(t *testing.T) {
+func TestATakeoverThatForbidsRollbackNeverRollsBack(t *testing.T) {
 	s := newScript(t)
 	call := s.request(streamChange{VB: 7, Kind: opClose}, streamChange{VB: 7, Kind: opResumeTakeover})
 	s.streamReq(7, 1)
@@ -502,7 +502,7 @@ func TestShut(t *testing.T) {
 	})
 }
 
-func TestOpaquesAreOutOfTheEnginesReach(t *testing.T) {
+func TestOurOpaquesNeverCollideWithEngineOpaques(t *testing.T) {
 	long.Only(t)
 	table := newOpaqueTable[sentRequest]()
 	now := time.Unix(0, 0)
@@ -549,7 +549,7 @@ func TestStarvedOperationsGoOnWhenOpaquesFreeUp(t *testing.T) {
 
 // A close needs two opaques. If only one is free it must not take it, or several closes could block each other for
 // good.
-func TestACloseThatWaitsForItsOpaquesUsesUpNone(t *testing.T) {
+func TestAQueuedCloseAllocatesNoOpaques(t *testing.T) {
 	s := newScript(t)
 	s.live(7, 1) // its first opaque is free again a second before the others
 	s.now = s.now.Add(time.Second)

@@ -71,7 +71,7 @@ func TestFlightLines(t *testing.T) {
 
 // Only the header and one number, whose meaning depends on the opcode, are recorded. Whatever else is in the frame must
 // not change the record.
-func TestFlightKeepsNothingOfABody(t *testing.T) {
+func TestFlightRecorderStoresNoBodies(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(name string, most int) []byte { return rapid.SliceOfN(rapid.Byte(), 0, most).Draw(t, name) }
 		p := mcbp.Packet{
@@ -105,7 +105,7 @@ func TestFlightKeepsNothingOfABody(t *testing.T) {
 }
 
 // The ring buffer must agree with a slice that keeps everything.
-func TestFlightKeepsTheLastEventsInOrder(t *testing.T) {
+func TestFlightRecorderKeepsTheLastEventsInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		size := rapid.IntRange(1, 9).Draw(t, "size")
 		r, now := newFlightRecorder(size, flightStart), flightStart
@@ -140,7 +140,7 @@ func TestFlightKeepsTheLastEventsInOrder(t *testing.T) {
 	})
 }
 
-func TestFlightCostsNoAllocation(t *testing.T) {
+func TestFlightRecorderDoesNotAllocate(t *testing.T) {
 	r, f := newFlightRecorder(defaultFlight, flightStart), endFrame(1, streamOpaque(1), 2)
 	now := flightStart
 	assert.Zero(t, testing.AllocsPerRun(1000, func() {
@@ -152,7 +152,7 @@ func TestFlightCostsNoAllocation(t *testing.T) {
 	}))
 }
 
-func TestFlightCanBeReadWhileItIsWritten(t *testing.T) {
+func TestFlightRecorderAllowsConcurrentReads(t *testing.T) {
 	r := newFlightRecorder(4, flightStart)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -170,7 +170,7 @@ func TestFlightCanBeReadWhileItIsWritten(t *testing.T) {
 }
 
 // The flight record must not end up in the error text or a log line.
-func TestFlightIsNotInTheErrorsText(t *testing.T) {
+func TestFlightRecorderIsNotInTheErrorText(t *testing.T) {
 	crash := &CrashError{Role: RoleConsumer, Err: ErrSocketClosed, Flight: []FlightEvent{{Verdict: "marker", From: "marker"}}}
 	var out bytes.Buffer
 	for _, h := range []slog.Handler{slog.NewTextHandler(&out, nil), slog.NewJSONHandler(&out, nil)} {
@@ -184,7 +184,7 @@ func TestFlightIsNotInTheErrorsText(t *testing.T) {
 	assert.Contains(t, string(plain), "marker", "it is plain data all the same")
 }
 
-func TestLimitsOfTheFlight(t *testing.T) {
+func TestFlightRecorderLimits(t *testing.T) {
 	options := Options{Bucket: "orders", Consumer: "n1", Endpoints: func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }}
 	for given, want := range map[int]int{-1: 256, 0: 256, 1: 1, 1 << 16: 1 << 16} {
 		options.Limits.Flight = given
@@ -216,7 +216,7 @@ func BenchmarkFlight(b *testing.B) {
 }
 
 // The change of the connection's phase is recorded before what follows from it.
-func TestFlightTellsWhyStreamsClose(t *testing.T) {
+func TestFlightRecorderShowsWhyStreamsClose(t *testing.T) {
 	p := newConsumerConn(&replicationEnv{log: slog.New(slog.DiscardHandler), meter: newReplicationMeter()})
 	p.flight, p.machine.changed = newFlightRecorder(16, flightStart), p.changed
 	p.machine.opened(flightStart)

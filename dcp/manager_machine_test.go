@@ -24,7 +24,7 @@ func TestOnlyTheCurrentEpochMayChange(t *testing.T) {
 	assert.Empty(t, d.sent)
 }
 
-func TestPrepareAnswersOldCallersAtOnceAndWaitsForTheWire(t *testing.T) {
+func TestPrepareAnswersOldCallersAtOnceAndWaitsForRequestsInFlight(t *testing.T) {
 	d := newDesk(t)
 	old := d.apply(1, "move", map[uint16]string{5: "n1"})
 	next := d.prepare(2)
@@ -76,7 +76,7 @@ func TestRetainClosesWhatIsNotWantedAndStopsIdleReplications(t *testing.T) {
 	assert.Equal(t, []replicationKey{{producer: "n2"}}, d.stopped)
 }
 
-func TestOvertakenChangesAreAnswered(t *testing.T) {
+func TestSupersededChangesAreAnswered(t *testing.T) {
 	d := newDesk(t)
 	first := d.apply(1, "a", map[uint16]string{1: "n1"})
 	second := d.apply(1, "b", map[uint16]string{1: "n2"})
@@ -107,7 +107,7 @@ func TestAVBucketHasNoRequestCountWhileItsRequestIsUnanswered(t *testing.T) {
 	assert.Equal(t, map[uint16]uint64{1: 1, 2: 2}, d.m.status().VBucketRequests, "a count outlasts its stream")
 }
 
-func TestAFailedTakeoverLeavesNoGhost(t *testing.T) {
+func TestAFailedTakeoverLeavesNoStaleStream(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)
 	d.takeover(1, "move", 5, "n1")
@@ -123,7 +123,7 @@ func TestAFailedTakeoverLeavesNoGhost(t *testing.T) {
 	})
 }
 
-func TestRetainOwnsWhatItKeeps(t *testing.T) {
+func TestRetainTakesOwnershipOfRetainedStreams(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)
 	d.crash(1, errors.New("crash"))
@@ -135,7 +135,7 @@ func TestRetainOwnsWhatItKeeps(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opAdd}}, d.changes())
 }
 
-func TestAReplicationThatKeepsGivingUpIsPausedLongerAndLonger(t *testing.T) {
+func TestAReplicationThatKeepsFailingBacksOff(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 1)
 	key := n1
@@ -249,7 +249,7 @@ func TestTheBacklogOfAReplicationIsBounded(t *testing.T) {
 }
 
 // Vbuckets that are already quarantined take up no more room.
-func TestSuspectsThatAreNamedAgainStaySuspects(t *testing.T) {
+func TestRequestingASuspectStreamAgainKeepsItSuspect(t *testing.T) {
 	d := boundedDesk(t, Limits{Suspects: 2})
 	d.live("n1", 1, 2, 3)
 	d.crash(1, ErrSocketClosed, 1, 2)
@@ -326,7 +326,7 @@ func TestShutForgetsReplicationsThatAreDown(t *testing.T) {
 	require.NoError(t, d.answer(shut))
 }
 
-func TestShutAlsoStopsAReplicationWhoseNewsAreFasterThanItsStart(t *testing.T) {
+func TestShutStopsAReplicationWhoseEventsPrecedeItsStartResult(t *testing.T) {
 	for name, news := range map[string]func(*desk){
 		"up":      func(d *desk) { d.up("n1", 1) },
 		"crashed": func(d *desk) { d.crash(1, ErrSocketClosed) },
@@ -506,7 +506,7 @@ func TestAReplicationIsFencedOnceForAllItsTakeovers(t *testing.T) {
 	})
 }
 
-func TestATakeoversFenceIsAskedForAlsoIfTheReplicationCrashesBeforeItsStartIsKnown(t *testing.T) {
+func TestATakeoverIsFencedIfItsReplicationCrashesWhileStarting(t *testing.T) {
 	d := failedTakeover(t, nil, ErrSocketClosed)
 	d.gone(errGaveUp)
 	d.slow = true
@@ -522,7 +522,7 @@ func TestATakeoversFenceIsAskedForAlsoIfTheReplicationCrashesBeforeItsStartIsKno
 
 // The answer of a replicator that died may come after its replication was restarted, with incarnations counting from 1
 // again.
-func TestATakeoversFenceIsAskedForAlsoIfItsReplicationIsUpBeforeItsStartIsKnown(t *testing.T) {
+func TestATakeoverIsFencedIfItsReplicationIsUpBeforeItsStartResult(t *testing.T) {
 	d := newDesk(t)
 	d.takeover(1, "move", 5, "n1")
 	d.up("n1", 1)
@@ -539,7 +539,7 @@ func TestATakeoversFenceIsAskedForAlsoIfItsReplicationIsUpBeforeItsStartIsKnown(
 	require.NoError(t, d.answer(next))
 }
 
-func TestWhatNoNodeHasHeardOfEndsWithItsCallers(t *testing.T) {
+func TestUnsentRequestsAreDroppedWithTheirCallers(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 1, 2)
 	begun := d.takeover(1, "move", 1, "n1")

@@ -17,7 +17,7 @@ import (
 )
 
 // A cancelled call may still be in the mailbox, so it must not share its arguments with the caller.
-func TestACallKeepsNothingThatIsItsCallers(t *testing.T) {
+func TestACallCopiesItsArguments(t *testing.T) {
 	for name, call := range map[string]func(s *stage, ctx context.Context, vbs map[uint16]string) error{
 		"Apply": func(s *stage, ctx context.Context, vbs map[uint16]string) error {
 			return s.manager.Apply(ctx, 1, "", vbs)
@@ -60,7 +60,7 @@ func TestACallKeepsNothingThatIsItsCallers(t *testing.T) {
 }
 
 // If one node closed the stream and the other refused, there is no stream, and the status must not show one.
-func TestTheStatusKnowsNoStreamThatOneSideHasClosed(t *testing.T) {
+func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0, 1)
 		closing := s.apply(-1)
@@ -109,7 +109,7 @@ func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 
 // Frames of its stream count as progress and may never stop. The caller gets an answer all the same. Nobody knows what
 // became of the connection's streams, so it is replaced.
-func TestATakeoverThatMovesForEverIsGivenUp(t *testing.T) {
+func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
 	onStage(t, func(s *stage) { s.limit = 4 * time.Hour }, func(s *stage) {
 		s.up(0)
 		done := s.takeover(3)
@@ -159,7 +159,7 @@ func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
 }
 
 // When a replication gives up, its replicator is shut down. Callers must still hear what crashed the connections.
-func TestACallOfAReplicationThatGivesUpHearsOfTheLastCrash(t *testing.T) {
+func TestACallToAFailedReplicationReturnsTheLastCrash(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.nodes["n1"].on(mcbp.OpDCPOpen, silent)
 		adding := s.apply(0)

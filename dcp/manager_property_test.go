@@ -639,7 +639,7 @@ func (s *site) end() {
 	require.Empty(s.t, s.streams)
 }
 
-func TestRandomStoriesOfAManager(t *testing.T) {
+func TestManagerWithRandomEventSequences(t *testing.T) {
 	long.Only(t)
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSite(t)

@@ -128,7 +128,7 @@ func TestAReplicationThatNothingNeedsIsStoppedAfterAWhile(t *testing.T) {
 
 // The pauses of a replication that keeps giving up become long. They are meant for the manager's own attempts. A
 // rebalance should not wait for the end of one just to learn that the node is still down.
-func TestACallForAReplicationThatGaveUpWaitsForTheShortestPauseOnly(t *testing.T) {
+func TestACallToAFailedReplicationWaitsOnlyForTheMinimumBackoff(t *testing.T) {
 	for _, giveUps := range []int{1, 5, 10} {
 		d := newDesk(t)
 		d.live("n1", 1)
@@ -150,7 +150,7 @@ func TestACallForAReplicationThatGaveUpWaitsForTheShortestPauseOnly(t *testing.T
 	}
 }
 
-func TestAPauseIsRememberedThoughNothingNeedsTheReplicationMeanwhile(t *testing.T) {
+func TestBackoffPersistsWhileTheReplicationIsUnused(t *testing.T) {
 	d := newDesk(t)
 	var pauses []time.Duration
 	for range 3 {
@@ -164,7 +164,7 @@ func TestAPauseIsRememberedThoughNothingNeedsTheReplicationMeanwhile(t *testing.
 	assert.Equal(t, []time.Duration{time.Second, 2 * time.Second, 4 * time.Second}, pauses)
 }
 
-func TestPausesHaveInjectedJitter(t *testing.T) {
+func TestBackoffUsesTheInjectedJitter(t *testing.T) {
 	m := newManagerMachine("orders", "n9", 1, Limits{})
 	assert.Equal(t, 4*time.Second, m.pause(2, time.Second))
 	assert.Equal(t, lastRetryPause, m.pause(60, time.Second))
@@ -178,7 +178,7 @@ func TestPausesHaveInjectedJitter(t *testing.T) {
 	assert.Equal(t, []time.Duration{time.Second, lastRetryPause / 4}, asked)
 }
 
-func TestACallThatWaitedForAReplicationThatIsStoppedForItsCrashesIsToldOfThem(t *testing.T) {
+func TestAWaitingCallReturnsTheCrashesThatStoppedItsReplication(t *testing.T) {
 	for _, end := range []error{ErrShut, actors.Shutdown} {
 		d := newDesk(t)
 		d.live("n1", 5)
@@ -249,7 +249,7 @@ func TestNameInUse(t *testing.T) {
 }
 
 // Two nodes that restart one after the other also close connections as soon as they are open.
-func TestANodeThatRestartsIsNoRival(t *testing.T) {
+func TestANodeRestartIsNotANameConflict(t *testing.T) {
 	d := kickedOut(t)
 	call := d.apply(1, "move", map[uint16]string{6: "n1"})
 	d.seek(false)
@@ -284,7 +284,7 @@ func TestANodeThatRestartsIsNoRival(t *testing.T) {
 	})
 }
 
-func TestNameInUseNeedsThreeKicksInARow(t *testing.T) {
+func TestNameInUseNeedsThreeDisconnectsInARow(t *testing.T) {
 	disconnects := func(t *testing.T, third func(d *desk)) {
 		t.Helper()
 		d := newDesk(t)
@@ -376,7 +376,7 @@ func TestAFenceUsesTheReplicationIfItRunsAndItsNameOtherwise(t *testing.T) {
 	})
 }
 
-func TestChangedCertificatesApplyAtAQuietPoint(t *testing.T) {
+func TestChangedCertificatesApplyWhenIdle(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)
 	d.live("n2", 6)
@@ -431,7 +431,7 @@ func TestChangedCertificatesApplyAtAQuietPoint(t *testing.T) {
 
 // A replication that gives up is shut down, so its supervisor's exit reason is "shutdown". The event must name the
 // crash.
-func TestAReplicationThatGaveUpDidSoForItsLastCrash(t *testing.T) {
+func TestAFailedReplicationReportsItsLastCrash(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)
 	boom := errors.New("boom")
@@ -567,7 +567,7 @@ func TestHealthyStreamsComeBackBeforeTheSuspect(t *testing.T) {
 }
 
 // The vbucket has moved on when a late crash of its former replication names it.
-func TestACrashOfAnotherConnectionMakesNoSuspect(t *testing.T) {
+func TestACrashOfAnotherConnectionMarksNoStreamAsSuspect(t *testing.T) {
 	n2 := replicationKey{producer: "n2"}
 	d := newDesk(t)
 	d.live("n1", 4)
@@ -596,7 +596,7 @@ func TestACrashOfAnotherConnectionMakesNoSuspect(t *testing.T) {
 }
 
 // Each probe must start the next without looking at all the others. There may be as many as there are vbuckets.
-func TestSuspectsFollowEachOther(t *testing.T) {
+func TestSuspectStreamsAreRestoredOneAtATime(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 1, 2, 3, 4, 5, 6)
 	for _, vb := range []uint16{6, 5, 3, 2, 1} {
@@ -651,7 +651,7 @@ func TestSuspectsFollowEachOther(t *testing.T) {
 	})
 }
 
-func TestASuspectsPauseGrowsFromASecondToFiveMinutes(t *testing.T) {
+func TestSuspectBackoffGrowsFromASecondToFiveMinutes(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)
 	var pauses []time.Duration
@@ -784,7 +784,7 @@ func TestARestoredStreamThatStillExistsIsNukedByName(t *testing.T) {
 }
 
 // The caller gets an answer at once, but must not run into the same leftover forever.
-func TestAnAskedForStreamThatExistsAlreadyIsAnErrorAndItsHolderIsLookedFor(t *testing.T) {
+func TestAddingAnExistingStreamFailsAndSearchesForItsConnection(t *testing.T) {
 	d := newDesk(t)
 	for range 2 {
 		id := d.apply(1, "janitor", map[uint16]string{5: "n1"})

@@ -55,7 +55,7 @@ func joined(t *testing.T, registerer prometheus.Registerer, bucket, consumer str
 	}
 }
 
-func TestReasonsAreWordsOfAClosedSet(t *testing.T) {
+func TestReasonLabelsComeFromAFixedSet(t *testing.T) {
 	replication := Replication{Producer: "n0", Consumer: "n1"}
 	for word, reasons := range map[string][]error{
 		"unexpected_stream_end": {&UnexpectedStreamEnd{VB: 17}},
@@ -183,7 +183,7 @@ func TestTheSameLabelsAreAddedUp(t *testing.T) {
 }
 
 // Bounds are inclusive, and there is a bucket without one.
-func TestDurationsAtTheBounds(t *testing.T) {
+func TestDurationsAtHistogramBounds(t *testing.T) {
 	var d durations
 	d.observe(0.001)
 	d.observe(0.0011)
@@ -239,7 +239,7 @@ func TestWhatHappensToALostStreamIsNotCounted(t *testing.T) {
 	assert.EqualValues(t, 1, r.setup.counts[0], "the one before")
 }
 
-func TestMetricsReadWell(t *testing.T) {
+func TestMetricsFollowNamingConventions(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	m, end := joined(t, registry, "orders \xff", "n1")
 	defer end()
@@ -256,7 +256,7 @@ func TestMetricsReadWell(t *testing.T) {
 	assert.Len(t, families, len(allDescs), "there is one of each")
 }
 
-func TestARegistererThatRefuses(t *testing.T) {
+func TestMetricRegistrationFails(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	other := prometheus.NewGauge(prometheus.GaugeOpts{Name: "shearpin_replication_link_up", Help: "somebody else's"})
 	require.NoError(t, registry.Register(other))
@@ -276,7 +276,7 @@ type keeper struct{ prometheus.Registerer }
 
 func (keeper) Unregister(prometheus.Collector) bool { return true }
 
-func TestARegistererThatKeepsWhatItShouldDrop(t *testing.T) {
+func TestMetricUnregistrationFails(t *testing.T) {
 	registerer := keeper{prometheus.NewRegistry()}
 	_, end := joined(t, registerer, "orders", "n1")
 	end()
@@ -318,7 +318,7 @@ func TestStopWaitsUntilTheMetricsAreGone(t *testing.T) {
 	assert.Empty(t, families)
 }
 
-func TestTheManagersOwnNewsAreCounted(t *testing.T) {
+func TestManagerEventsAreCounted(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	m, end := joined(t, registry, "orders", "n1")
 	defer end()
@@ -331,7 +331,7 @@ func TestTheManagersOwnNewsAreCounted(t *testing.T) {
 
 // A replication that gives up because of its name may be in the middle of a restart. It stays down until it is started
 // again.
-func TestAReplicationThatIsGivenUpIsDownWhateverItsProcessesStillSay(t *testing.T) {
+func TestAFailedReplicationStaysDownDespiteLateEvents(t *testing.T) {
 	m := newMetrics(prometheus.NewRegistry(), "orders", "n1", newTraffic())
 	r := m.replication(replicationKey{producer: "n0"})
 	r.event(ReplicationUp{})
@@ -347,7 +347,7 @@ func TestAReplicationThatIsGivenUpIsDownWhateverItsProcessesStillSay(t *testing.
 	assert.Equal(t, meterUp, r.state)
 }
 
-func TestAReplicationWhoseNameIsInUseIsDownForAsLongAsItIsLeftAlone(t *testing.T) {
+func TestAReplicationCountsAsDownWhileItsNameIsInUse(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	requireConnections := func(connecting, up, down int) {
 		requireSeries(t, registry, fmt.Sprintf(`
@@ -375,7 +375,7 @@ func TestAReplicationWhoseNameIsInUseIsDownForAsLongAsItIsLeftAlone(t *testing.T
 }
 
 // Managers come and go concurrently, and none may be lost or left behind.
-func TestJoiningAndLeavingAtOnce(t *testing.T) {
+func TestConcurrentRegistrationAndUnregistration(t *testing.T) {
 	long.Only(t)
 	registry := prometheus.NewPedanticRegistry()
 	var wg sync.WaitGroup

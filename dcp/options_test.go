@@ -13,7 +13,7 @@ import (
 )
 
 // Some limits are multiplied, and the longest possible duration must not overflow.
-func TestLimitsWithoutEndAreLong(t *testing.T) {
+func TestHugeTimeoutsDoNotOverflow(t *testing.T) {
 	const forever = time.Duration(math.MaxInt64)
 	limits := Limits{Add: forever, AddAfterRollback: forever, Close: forever, Takeover: forever, Connect: forever, Join: forever, Stall: forever, Grace: forever}
 	for name, d := range map[string]time.Duration{

@@ -138,7 +138,7 @@ func TestFenceIsAnsweredByTheNextOpen(t *testing.T) {
 	})
 }
 
-func TestCancelAnswersOnlyWhatNoEngineHasSeen(t *testing.T) {
+func TestCancelOnlyAffectsUnsentRequests(t *testing.T) {
 	p := newPost(t)
 	p.request(1)
 	p.m.cancelWaiting(ErrSuperseded)

@@ -167,7 +167,7 @@ func TestFencesThatWaitAreBounded(t *testing.T) {
 
 // When a producer connection dies, its socket closes. The relay may notice before the death is known, but its reason is
 // still the true cause.
-func TestTheSocketOfADeadConnectionFailsForItsReason(t *testing.T) {
+func TestTheSocketOfADeadConnectionReturnsItsExitReason(t *testing.T) {
 	sys := actors.NewSystem(actors.Options{})
 	defer sys.Close(t.Context())
 	boom := errors.New("boom")

@@ -36,7 +36,7 @@ func runRelay(t *testing.T) (r *relay.Relay, send func(vb uint16) (bytes uint64)
 }
 
 // Counts survive restarts, and even the replications.
-func TestWhatWasCarriedIsNeverForgotten(t *testing.T) {
+func TestTrafficCountersNeverDecrease(t *testing.T) {
 	all := newTraffic()
 	a, b := replicationKey{"n0", 0}, replicationKey{"n1", 0}
 	first, send := runRelay(t)

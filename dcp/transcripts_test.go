@@ -227,7 +227,7 @@ func TestTranscripts(t *testing.T) {
 	}
 }
 
-func TestTranscriptsOfAnEndBeforeTheAnswer(t *testing.T) {
+func TestTranscriptsOfAnEarlyStreamEnd(t *testing.T) {
 	for _, name := range []string{"7.2-end-before-answer", "8.0-end-before-answer"} {
 		t.Run(name, func(t *testing.T) {
 			lines := readTranscript(t, name)

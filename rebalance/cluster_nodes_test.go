@@ -34,7 +34,7 @@ func TestTheStoreKnowsTheMembers(t *testing.T) {
 }
 
 // If both have a node, the configuration says how to reach it. Nodes that are only in the configuration are added.
-func TestTheConfigurationWinsOverTheStore(t *testing.T) {
+func TestTheConfigurationOverridesTheStore(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		moved := Node{Name: "n1", Addr: "127.0.0.1:6001", Group: "east"}
 		require.NoError(t, fc.reopen(fakeNodeNamed(4), moved))

@@ -65,7 +65,7 @@ func TestANodeAddedDuringARebalanceWaitsForTheNextOne(t *testing.T) {
 	})
 }
 
-func TestAKeptCopyIsNotDeletedByARebalance(t *testing.T) {
+func TestARebalanceDoesNotDeleteADivergedCopy(t *testing.T) {
 	inFakes(t, 4, 4, BucketConfig{VBuckets: 1, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
 		w, c := fc.world, fc.cluster
 		m, err := c.Map(t.Context(), "orders")

@@ -35,7 +35,7 @@ func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.
 }
 
 // The janitor may compare a new bucket's copies while the check runs.
-func TestACheckOfAStoresAgeKeepsTheResultOfAConcurrentComparison(t *testing.T) {
+func TestAStalenessCheckKeepsTheResultOfAConcurrentComparison(t *testing.T) {
 	world := newFakeWorld(1)
 	var age *nodes.StoreAge
 	age, guard := agedStore(t, world, func(node, bucket string) (engineconn.KV, error) {

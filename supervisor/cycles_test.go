@@ -328,7 +328,7 @@ func (b *cycleBook) enter(e supervisor.Event) (faults []string) {
 }
 
 // The book finds the faults that TestCycles looks for.
-func TestCycleBookFindsFaults(t *testing.T) {
+func TestTheRestartCycleCheckerDetectsViolations(t *testing.T) {
 	sys := newSystem(t)
 	alive := probeProcess(t, sys)
 	first, second := probeProcess(t, sys), probeProcess(t, sys)

@@ -32,7 +32,7 @@ func TestDefaults(t *testing.T) {
 	require.Positive(t, After(-time.Second))
 }
 
-func TestNamesOfValues(t *testing.T) {
+func TestEnumStrings(t *testing.T) {
 	require.Equal(t, "rest_for_one", RestForOne.String())
 	require.Equal(t, "transient", Transient.String())
 	require.Equal(t, "supervisor", TypeSupervisor.String())

@@ -18,7 +18,7 @@ import (
 )
 
 // If a start fails, a child that does not stop in time is killed.
-func TestFailedStartKills(t *testing.T) {
+func TestAFailedStartKillsTheChild(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
 		leave := make(chan struct{})
@@ -39,7 +39,7 @@ func TestFailedStartKills(t *testing.T) {
 }
 
 // A supervisor answers queries while it waits for a child to stop.
-func TestListedWhileStopping(t *testing.T) {
+func TestAChildIsListedWhileItStops(t *testing.T) {
 	sys := newSystem(t)
 	leave := make(chan struct{})
 	inner := supervisor.Spec{Name: "inner", Children: []supervisor.ChildSpec{

@@ -22,7 +22,7 @@ import (
 //	E17   AllForOne restarts all at the same time, in any order   TestOTP_one_for_all_escalation
 //	E18   after a name conflict the new process has already run   TestOTP_already_started_outside_supervisor
 //	-     a panic in a producer hits whoever spawns               TestOTP_start_child_returns_error
-//	#299  a death during a restart is lost                        TestMetamorphic, TestTreeUnderAttack
+//	#299  a death during a restart is lost                        TestMetamorphic, TestTreeUnderStress
 
 // E1, E2: in Proto.Actor a child that panics on its way out is restarted, and the stop is lost; or its parent is never
 // told and cannot stop either. Here a child that was told to stop is dead whatever it dies of, and its supervisor goes

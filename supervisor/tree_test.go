@@ -35,7 +35,7 @@ func outline(n supervisor.Node) string {
 }
 
 // A supervisor that does not answer appears in the tree without its children.
-func TestTreeWithoutAnswer(t *testing.T) {
+func TestTreeWithAnUnresponsiveSupervisor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
 		deaf := supervisor.Worker("deaf", func() actors.Process { return actortest.NewProbe() }, actors.WithName("deaf"))
@@ -76,7 +76,7 @@ func TestEscalation(t *testing.T) {
 
 // Processes anywhere in a tree are killed from several sides at once. Afterwards the tree is whole again: every child
 // once, under its name, and nobody else.
-func TestTreeUnderAttack(t *testing.T) {
+func TestTreeUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	const plenty = 1 << 30
 	inner := func(id string, strategy supervisor.Strategy) supervisor.ChildSpec {
@@ -131,7 +131,7 @@ func complete(n supervisor.Node) bool {
 }
 
 // A start function may ask for the tree that its own supervisor is in without a deadlock.
-func TestTreeAskedForFromWithin(t *testing.T) {
+func TestTreeRequestedFromInsideTheTree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sys := newSystem(t)
 		var top *actors.PID

@@ -93,7 +93,7 @@ func run(f func(t testing.TB)) bool {
 	return r.failed
 }
 
-func TestNoLeaksFindsOne(t *testing.T) {
+func TestNoLeaksDetectsALeak(t *testing.T) {
 	leave := make(chan struct{})
 	require.True(t, run(func(t testing.TB) {
 		actortest.NoLeaks(t)

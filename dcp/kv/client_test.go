@@ -226,7 +226,7 @@ func TestCloseFailsCallsAndEndsTheConnection(t *testing.T) {
 	require.NoError(t, c.Close(), "twice")
 }
 
-func TestAnswersThatFitNoRequestBreakTheConnection(t *testing.T) {
+func TestAnUnmatchedResponseBreaksTheConnection(t *testing.T) {
 	for name, wrong := range map[string]func(request mcbp.Frame) mcbp.Frame{
 		"unknown opaque": func(request mcbp.Frame) mcbp.Frame {
 			return (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: request.Opcode(), Opaque: mcbp.Opaque{7, 7, 7, 7}}).Frame()
@@ -324,7 +324,7 @@ func TestNodeThatStopsReading(t *testing.T) {
 	})
 }
 
-func TestNodeThatNeverAnswersIsGivenUp(t *testing.T) {
+func TestAnUnresponsiveNodeIsDisconnected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		c := s.connect()
@@ -347,7 +347,7 @@ func TestNodeThatNeverAnswersIsGivenUp(t *testing.T) {
 	})
 }
 
-func TestAnswersThatComeLateAfterAllDoNotCountAsMissing(t *testing.T) {
+func TestLateResponsesDoNotCountAsMissing(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
@@ -373,7 +373,7 @@ func TestAnswersThatComeLateAfterAllDoNotCountAsMissing(t *testing.T) {
 	})
 }
 
-func TestStatsInOrderUntilTheEmptyKey(t *testing.T) {
+func TestStatsArriveInOrderUntilTheEmptyKey(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	var pairs, got []string
@@ -410,7 +410,7 @@ func TestStatsThatTheNodeRefuses(t *testing.T) {
 	require.ErrorAs(t, c.Err(), &protocol, "a refusal is the last answer")
 }
 
-func TestSlowReaderOfStatsHoldsUpNobody(t *testing.T) {
+func TestASlowStatsReaderBlocksNoOtherCall(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	s.on(mcbp.OpNoop, value(nil))
@@ -421,7 +421,7 @@ func TestSlowReaderOfStatsHoldsUpNobody(t *testing.T) {
 	}))
 }
 
-func TestStatsThatAreTooManyToKeepFailTheirCallOnly(t *testing.T) {
+func TestOversizedStatsFailOnlyTheirOwnCall(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	huge := make([]byte, 1<<20)
@@ -444,7 +444,7 @@ func TestStatsThatAreTooManyToKeepFailTheirCallOnly(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestStatusErrorTellsWhatTheNodeSaid(t *testing.T) {
+func TestStatusErrorIncludesTheResponseOfTheNode(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	for _, tc := range []struct {

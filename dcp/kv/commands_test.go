@@ -253,7 +253,7 @@ func groups(answers map[string][]string) reply {
 
 // What engines call the high seqno of a copy can be the end of the snapshot that it is receiving. To know whether
 // everything has arrived, look at what has arrived.
-func TestVBucketSeqnoTellsWhatHasArrived(t *testing.T) {
+func TestVBucketSeqnoReturnsTheLastReceivedSeqno(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	want := kv.SeqnoInfo{High: 80, SnapshotEnd: 200, Persisted: 11, UUID: 77, HighPrepared: 2}
@@ -307,7 +307,7 @@ func TestTheStatesOfAllVBucketsAreAskedForWithoutTheirDetails(t *testing.T) {
 }
 
 // A copy with part of a snapshot may lack documents that older copies have.
-func TestACopyInsideASnapshotIsCompleteUpToTheOneBefore(t *testing.T) {
+func TestAPartialSnapshotIsCompleteOnlyUpToThePreviousOne(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	for name, test := range map[string]struct {
@@ -411,7 +411,7 @@ func TestTakeoverEstimate(t *testing.T) {
 }
 
 // A missing figure is not 0: whoever waits for 0 would be done at once.
-func TestAFigureThatTheNodeDoesNotTellIsAnError(t *testing.T) {
+func TestAMissingStatisticIsAnError(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
 	for name, answer := range map[string][]string{

@@ -68,7 +68,7 @@ func TestAnEndpointIsCheckedBeforeItIsUsed(t *testing.T) {
 	}
 }
 
-func TestEndpointsOfAllKindsAreGood(t *testing.T) {
+func TestAllKindsOfEndpointAreValid(t *testing.T) {
 	for _, addr := range []string{"n0.example:1", "127.0.0.1:11210", "[::1]:65535", "[fe80::1%eth0]:11210", "[2001:db8::7]:11210"} {
 		assert.NoError(t, (&kv.Endpoint{Addr: addr}).Validate())
 		assert.NoError(t, (&kv.Endpoint{Addr: addr, TLS: &tls.Config{}, Mechanisms: kv.DefaultMechanisms()}).Validate())
@@ -76,7 +76,7 @@ func TestEndpointsOfAllKindsAreGood(t *testing.T) {
 	}
 }
 
-func TestABucketNameThatNoEngineTakesIsNotSent(t *testing.T) {
+func TestAnInvalidBucketNameIsNotSent(t *testing.T) {
 	s := newServer(t)
 	_, err := kv.Connect(t.Context(), s.endpoint(), strings.Repeat("b", 1<<20))
 	assert.Equal(t, kv.StepConfig, step(t, err))
@@ -86,7 +86,7 @@ func TestABucketNameThatNoEngineTakesIsNotSent(t *testing.T) {
 	require.NoError(t, client.Close())
 }
 
-func TestPasswordIsInNothingThatIsFormattedOrLogged(t *testing.T) {
+func TestPasswordIsNeverFormattedOrLogged(t *testing.T) {
 	s := newServer(t)
 	ep := s.endpoint()
 	ep.TLS = &tls.Config{}
@@ -132,7 +132,7 @@ func requireNoSecret(t *testing.T, text string) {
 }
 
 // If a node echoes everything it was sent, in every field, none of it gets into an error or a log.
-func TestPasswordIsInNoErrorOfAnyStep(t *testing.T) {
+func TestPasswordNeverAppearsInHandshakeErrors(t *testing.T) {
 	echo := func(s mcbp.Status) reply {
 		return func(_ net.Conn, request mcbp.Frame) [][]byte {
 			return answer(request, mcbp.Packet{Status: s, Key: []byte(password), Value: append([]byte(password+" "), request.Value()...), Extras: []byte(password)})

@@ -81,7 +81,7 @@ func isProtocol(t *testing.T, err error) {
 
 // Whatever goes wrong in whichever exchange, connecting ends in time, with an error that names the step, the peer and
 // the problem. The connection is closed, and no goroutine is left, or the bubble would not end.
-func TestEveryStepFailsByNameAndInTime(t *testing.T) {
+func TestEachHandshakeStepTimesOutAndIsNamed(t *testing.T) {
 	const timeout = 3 * time.Second
 	faults := map[string]struct {
 		reply reply
@@ -233,7 +233,7 @@ func TestAConnectionWithoutDeadlinesIsClosedInstead(t *testing.T) {
 	}
 }
 
-func TestADialerThatGivesNothingIsAnError(t *testing.T) {
+func TestANilConnectionFromTheDialerIsAnError(t *testing.T) {
 	ep := kv.Endpoint{Node: "n0", Addr: "n0.example:11210"}
 	ep.Dial = func(context.Context, string, string) (net.Conn, error) { return nil, nil } //nolint:nilnil // the mistake
 	_, err := kv.Connect(t.Context(), ep, "")
@@ -241,7 +241,7 @@ func TestADialerThatGivesNothingIsAnError(t *testing.T) {
 }
 
 // Dialers that wrap a connection, or return a *tls.Conn, may give something that is not nil with their error.
-func TestWhatADialerGivesWithAnErrorIsNotTouched(t *testing.T) {
+func TestAConnectionReturnedWithADialErrorIsIgnored(t *testing.T) {
 	ep := kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: func(context.Context, string, string) (net.Conn, error) {
 		return struct{ net.Conn }{}, net.ErrClosed
 	}}
@@ -249,7 +249,7 @@ func TestWhatADialerGivesWithAnErrorIsNotTouched(t *testing.T) {
 	assert.ErrorIs(t, err, net.ErrClosed)
 }
 
-func TestADialerThatComesTooLateFailsTheDialAndItsConnectionIsClosed(t *testing.T) {
+func TestAConnectionDialledAfterTheTimeoutIsClosed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		ep := s.endpoint()
@@ -328,7 +328,7 @@ func newLogin(t testing.TB, m kv.Mechanism, hash scram.HashGeneratorFcn, user, p
 }
 
 // The length in a header is only a claim; it must not cost us memory.
-func TestAHugeLengthIsRefusedWhateverItSays(t *testing.T) {
+func TestAHugeFrameLengthIsAlwaysRefused(t *testing.T) {
 	for _, claim := range []uint32{64<<10 + 1, 1 << 20, 1 << 31, 1<<32 - 1} {
 		s := newServer(t)
 		s.on(mcbp.OpSASLAuth, raw(func(f mcbp.Frame) []byte {

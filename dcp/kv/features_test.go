@@ -22,7 +22,7 @@ func grants(features ...mcbp.Feature) reply {
 }
 
 // Any missing feature except Snappy is an error, and the error names all of them.
-func TestRefusedFeaturesAreNamedAllOfThem(t *testing.T) {
+func TestAllRefusedFeaturesAreListed(t *testing.T) {
 	for _, c := range []struct {
 		granted []mcbp.Feature
 		missing []mcbp.Feature
@@ -62,7 +62,7 @@ func TestFeaturesAreComparedAsSets(t *testing.T) {
 	}
 }
 
-func TestAFeatureListOfOddLengthIsOutOfStep(t *testing.T) {
+func TestAFeatureListOfOddLengthIsAProtocolError(t *testing.T) {
 	for _, list := range [][]byte{{0}, {0, 6, 0, 0x12, 0, 0x0b, 0}} {
 		s := newServer(t)
 		s.on(mcbp.OpHello, value(list))
@@ -85,7 +85,7 @@ func TestACommandConnectionNeedsJSONOnly(t *testing.T) {
 }
 
 // Both ends of a replication must use the same features: the caller is told what was granted, and can ask for less.
-func TestNegotiateDCPTellsWhatWasGrantedAndAsksForNoMoreThanItMay(t *testing.T) {
+func TestNegotiateDCPRequestsOnlyAllowedFeaturesAndReturnsTheGrantedOnes(t *testing.T) {
 	for _, c := range []struct {
 		without bool
 		granted []mcbp.Feature

@@ -63,7 +63,7 @@ func recordings(t *testing.T) (all []recorded) {
 
 // We must send what opened a connection to real engines, except for the order of HELLO and SELECT_BUCKET, extended
 // errors, opaques, the agent's name and white space in JSON. The engines' own answers must satisfy us.
-func TestOpenDCPSaysWhatRealEnginesWereTold(t *testing.T) {
+func TestOpenDCPMatchesRecordedHandshakes(t *testing.T) {
 	all := recordings(t)
 	require.Len(t, all, 4)
 	for _, r := range all {
@@ -231,7 +231,7 @@ func TestOnlySnappyMayBeRefusedByADCPConnection(t *testing.T) {
 	}
 }
 
-func TestAgentNameIsCutAt250Bytes(t *testing.T) {
+func TestAgentNameIsTruncatedByBytes(t *testing.T) {
 	s := newServer(t)
 	open := consumerOpen
 	open.Name = strings.Repeat("n", mcbp.MaxConnectionNameLen)
@@ -269,7 +269,7 @@ var steps = map[string]mcbp.Opcode{
 	kv.StepSASL: mcbp.OpSASLAuth, kv.StepSelectBucket: mcbp.OpSelectBucket, kv.StepHello: mcbp.OpHello, kv.StepDCPOpen: mcbp.OpDCPOpen,
 }
 
-func TestPeerThatDoesNotEvenReadFailsInTime(t *testing.T) {
+func TestAPeerThatNeverReadsTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		ep := kv.Endpoint{Node: "n0", Addr: "n0.example:11210", Credentials: kv.Credentials{User: "u"}}
@@ -282,7 +282,7 @@ func TestPeerThatDoesNotEvenReadFailsInTime(t *testing.T) {
 	})
 }
 
-func TestDialFailsByNameAndInTime(t *testing.T) {
+func TestDialTimesOutAndIsNamedInTheError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ep := kv.Endpoint{Node: "n0", Addr: "n0.example:11210"}
 		ep.Dial = func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -394,7 +394,7 @@ func TestNukeOpensAConsumerOfTheNameAndClosesIt(t *testing.T) {
 
 // Only an answered OPEN has certainly ended the old connection. An unanswered one may have been executed: perhaps
 // somebody opened the name again, and ended ours. A caller who has to be sure tries again.
-func TestANukeThatIsNotAnsweredSaysThatNothingIsKnown(t *testing.T) {
+func TestAnUnansweredNukeReportsAnUnknownOutcome(t *testing.T) {
 	closed := func(conn net.Conn, _ mcbp.Frame) [][]byte {
 		_ = conn.Close()
 		return nil

@@ -117,7 +117,7 @@ func TestEveryCommandOnAnEmbeddedNode(t *testing.T) {
 	assert.NotContains(t, infos, uint16(4))
 }
 
-func TestConnectingToAnEmbeddedNodeFailsByStep(t *testing.T) {
+func TestConnectErrorsNameTheFailedStep(t *testing.T) {
 	ep := startNode(t, "n0")
 	bucketOn(t, ep, "orders")
 	var failed *kv.ConnectError

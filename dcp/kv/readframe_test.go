@@ -34,7 +34,7 @@ func TestFramesOfEveryLengthAreReadWhole(t *testing.T) {
 }
 
 // A header that announces a long body is no reason to allocate it.
-func TestALengthAloneTakesLittleMemory(t *testing.T) {
+func TestADeclaredLengthAllocatesLittleMemory(t *testing.T) {
 	header := (&mcbp.Packet{Opcode: mcbp.OpGet}).Frame()
 	binary.BigEndian.PutUint32(header[8:], maxAnswerBody)
 	var before, after runtime.MemStats

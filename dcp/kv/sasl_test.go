@@ -167,7 +167,7 @@ func TestANodeThatListsNoMechanismsSpeaksPlain(t *testing.T) {
 }
 
 // Without encryption the password is never sent in plain, whatever the node, or an impostor, lists.
-func TestNothingTalksUsIntoPlain(t *testing.T) {
+func TestANodeCannotForceADowngradeToPLAIN(t *testing.T) {
 	for _, listed := range []string{"PLAIN", "PLAIN PLAIN", "SCRAM-SHA-512 PLAIN", "", "OAUTHBEARER", "\x00\xff PLAIN"} {
 		for _, use := range [][]kv.Mechanism{nil, {kv.Plain, kv.ScramSHA1}, {kv.ScramSHA512, kv.ScramSHA256}} {
 			s := newServer(t)
@@ -202,7 +202,7 @@ func TestNothingTalksUsIntoPlain(t *testing.T) {
 	}
 }
 
-func TestPlainThatIsAllowedStillComesAfterScram(t *testing.T) {
+func TestSCRAMIsPreferredEvenIfPLAINIsAllowed(t *testing.T) {
 	s := newServer(t)
 	s.allowPlain = false
 	s.scram(kv.Plain, kv.ScramSHA1)
@@ -224,7 +224,7 @@ func TestPlainThatIsAllowedStillComesAfterScram(t *testing.T) {
 }
 
 // Success means nothing until the node has proved that it knows the password: it may be an impostor.
-func TestANodeThatDoesNotProveItselfIsRefused(t *testing.T) {
+func TestAnInvalidServerSignatureIsRefused(t *testing.T) {
 	proof := func(text string) reply { return value([]byte(text)) }
 	type lie struct {
 		to   mcbp.Opcode
@@ -324,7 +324,7 @@ func TestWithoutAUserThereIsNoLogin(t *testing.T) {
 	assert.Empty(t, s.logins())
 }
 
-func TestAListOfMechanismsThatFailsIsAnError(t *testing.T) {
+func TestAFailureToListMechanismsIsAnError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newServer(t)
 		s.on(mcbp.OpSASLListMechs, status(mcbp.StatusBusy))

@@ -10,7 +10,7 @@ import (
 )
 
 // A manager with a hundred buckets logs in thousands of times, and derives the keys once for each node.
-func TestKeysAreKeptWithinLimits(t *testing.T) {
+func TestTheKeyCacheIsBounded(t *testing.T) {
 	clients := scramClients{all: map[scramUser]*scramClient{}}
 	get := func(name string) *scramClient {
 		client, err := clients.get(ScramSHA512, Credentials{User: name, Password: "secret"})

@@ -177,7 +177,7 @@ func TestASessionConnectsToWhereItsEndpointIsNow(t *testing.T) {
 }
 
 // A node that is down may be back at any moment; a wrong password stays wrong.
-func TestASessionIsPatientOnlyWithWhatNeedsSomebodysHelp(t *testing.T) {
+func TestASessionBacksOffLongerOnlyForErrorsThatNeedAnOperator(t *testing.T) {
 	for name, c := range map[string]struct {
 		op     mcbp.Opcode
 		status mcbp.Status

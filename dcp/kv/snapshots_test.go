@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestWhenANodeMayBeToldToDownload(t *testing.T) {
+func TestPreconditionsOfADownload(t *testing.T) {
 	login, files := Credentials{User: "manager", Password: "secret"}, TLSPaths{CA: "ca.pem", Certificate: "n0.pem", Key: "n0.key"}
 	assert.NoError(t, (&Endpoint{}).checkDownload())
 	assert.ErrorContains(t, (&Endpoint{Credentials: login}).checkDownload(), "contains a password")

@@ -86,7 +86,7 @@ func TestTLSWithAnExpiredCertificateIsRefused(t *testing.T) {
 }
 
 // With TLS 1.3 the refusal only arrives with the answer to our first request, but it still counts as the TLS step.
-func TestAClientCertificateThatIsDemandedAndMissingFailsTheTLSStep(t *testing.T) {
+func TestAMissingClientCertificateFailsTheTLSStep(t *testing.T) {
 	ca := newAuthority(t)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		t.Run(tls.VersionName(version), func(t *testing.T) {
@@ -108,7 +108,7 @@ func TestAClientCertificateThatIsDemandedAndMissingFailsTheTLSStep(t *testing.T)
 	}
 }
 
-func TestAClientCertificateIsEnoughToBeKnown(t *testing.T) {
+func TestAClientCertificateAloneAuthenticates(t *testing.T) {
 	ca := newAuthority(t)
 	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
 		var shown []string

@@ -214,7 +214,7 @@ func TestEveryFileIsOptional(t *testing.T) {
 }
 
 // The caller may modify the returned configuration.
-func TestAConfigurationIsTheCallers(t *testing.T) {
+func TestEachCallerGetsItsOwnTLSConfig(t *testing.T) {
 	files, err := kv.NewTLSFiles(kv.TLSPaths{}, nil)
 	require.NoError(t, err)
 	config, err := files.Config()
@@ -225,7 +225,7 @@ func TestAConfigurationIsTheCallers(t *testing.T) {
 	assert.False(t, next.InsecureSkipVerify)
 }
 
-func TestTLSFilesGiveNothingAway(t *testing.T) {
+func TestTLSFilesLeakNoSecrets(t *testing.T) {
 	folder := newTLSFolder(t)
 	folder.fill(newAuthority(t), "manager")
 	_, key := folder.read()
@@ -247,7 +247,7 @@ func TestTLSFilesGiveNothingAway(t *testing.T) {
 }
 
 // Editors on Windows start files with a byte-order mark, or write UTF-16; old ones end lines with a carriage return.
-func TestTLSFilesAsEditorsSaveThem(t *testing.T) {
+func TestTLSFilesTolerateEditorFormatting(t *testing.T) {
 	folder := newTLSFolder(t)
 	folder.fill(newAuthority(t), "manager")
 	authority, err := os.ReadFile(folder.paths.CA)

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestConnectingNeedsTheAccount(t *testing.T) {
+func TestConnectingRequiresCredentials(t *testing.T) {
 	n := startNode(t, "n0")
 	c := connect(t, n)
 	sasl := func(key, value string) mcbp.Status {
@@ -36,7 +36,7 @@ func TestConnectingNeedsTheAccount(t *testing.T) {
 	c.choose(testBucket)
 }
 
-func TestANodeWithoutAnAccountAsksNobody(t *testing.T) {
+func TestANodeWithoutAnAccountRequiresNoLogin(t *testing.T) {
 	n, err := kvnode.Start(kvnode.Options{Name: "open"})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, n.Close()) }()
@@ -132,7 +132,7 @@ func TestDeletingABucketClosesItsConnections(t *testing.T) {
 }
 
 // A connection that deletes its own bucket has none afterwards, not even a new one of the same name.
-func TestWhoDeletesItsBucketHasNone(t *testing.T) {
+func TestDeletingTheSelectedBucketDeselectsIt(t *testing.T) {
 	n := startNode(t, "n0")
 	c := login(t, n)
 	c.setVBucket(1, mcbp.VBucketActive)
@@ -235,7 +235,7 @@ func persistence(vb uint16, seqno uint64) *mcbp.Packet {
 	return &mcbp.Packet{Opcode: mcbp.OpSeqnoPersistence, VBucket: vb, Extras: binary.BigEndian.AppendUint64(nil, seqno)}
 }
 
-func TestSeqnoPersistenceWaitsAndHoldsItsConnectionUp(t *testing.T) {
+func TestSeqnoPersistenceBlocksItsConnection(t *testing.T) {
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.PersistenceTimeout = patience })
 	writer, waiter := login(t, n), login(t, n)
 	writer.setVBucket(1, mcbp.VBucketActive)

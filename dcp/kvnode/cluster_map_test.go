@@ -36,7 +36,7 @@ func createPacket() *mcbp.Packet {
 	return &mcbp.Packet{Opcode: mcbp.OpCreateBucket, Key: []byte(testBucket), Value: []byte("ep.so\x00max_vbuckets=8")}
 }
 
-func TestANodeAloneServesItsBucketAgainAfterARestart(t *testing.T) {
+func TestAStandaloneNodeServesItsBucketAfterARestart(t *testing.T) {
 	n := startAlone(t)
 	uuid := serveAlone(t, n)
 	c := login(t, n)
@@ -51,7 +51,7 @@ func TestANodeAloneServesItsBucketAgainAfterARestart(t *testing.T) {
 }
 
 // From the first command with which a manager uses a bucket, others may have newer copies of its vbuckets.
-func TestWhatAManagerHasUsedIsNeverServedAloneAgain(t *testing.T) {
+func TestAManagedBucketNeverBecomesStandaloneAgain(t *testing.T) {
 	stream := func(consumerName string, flags uint32) func(t *testing.T, n *kvnode.Node, c *client) {
 		return func(t *testing.T, n *kvnode.Node, _ *client) {
 			dcp := openDCP(t, n, kvnode.RoleProducer, "replication", "")
@@ -109,7 +109,7 @@ func TestWhatAManagerHasUsedIsNeverServedAloneAgain(t *testing.T) {
 }
 
 // To a manager, a bucket that was never used is as if it had just been created.
-func TestABucketWithoutDocumentsIsGivenAwayEmpty(t *testing.T) {
+func TestAnEmptyStandaloneBucketIsHandedOverEmpty(t *testing.T) {
 	long.Only(t)
 	for name, use := range map[string]func(c *client){
 		"created": func(c *client) { assert.Equal(t, mcbp.StatusKeyExists, c.do(createPacket()).Status()) },
@@ -135,7 +135,7 @@ func TestABucketWithoutDocumentsIsGivenAwayEmpty(t *testing.T) {
 }
 
 // Without a directory a restart forgets the bucket, but its manager does not.
-func TestABucketInMemoryThatWasGivenAwayDoesNotComeBack(t *testing.T) {
+func TestAnInMemoryBucketIsNotRecreatedAfterAHandover(t *testing.T) {
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", User: testUser, Password: testPassword})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, n.Close()) })
@@ -151,7 +151,7 @@ func TestABucketInMemoryThatWasGivenAwayDoesNotComeBack(t *testing.T) {
 	assert.Zero(t, n.VBuckets(testBucket))
 }
 
-func TestABucketThatWasCreatedForAManagerIsNotServedAlone(t *testing.T) {
+func TestABucketCreatedByAManagerIsNotServedStandalone(t *testing.T) {
 	n := startNode(t, "n0")
 	_, err := n.ServeAlone(t.Context(), testBucket, 1024)
 	require.ErrorIs(t, err, kvnode.ErrManaged)
@@ -160,7 +160,7 @@ func TestABucketThatWasCreatedForAManagerIsNotServedAlone(t *testing.T) {
 }
 
 // The node is the only member of its topologies, so it is the majority, whatever it is called by now.
-func TestANodeAloneTakesDurableWrites(t *testing.T) {
+func TestAStandaloneNodeAcceptsDurableWrites(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"n0", "renamed"} {
 		n, err := kvnode.Start(kvnode.Options{Name: name, User: testUser, Password: testPassword, Dir: dir, DiskNoSync: true})
@@ -261,7 +261,7 @@ func TestADCPConnectionIsToldOfANewConfiguration(t *testing.T) {
 
 // A client that does not read delays neither the setter of a configuration nor other clients, and gets the newest one
 // when it reads.
-func TestAClientThatDoesNotReadIsToldOfTheNewest(t *testing.T) {
+func TestASlowClientGetsOnlyTheNewestConfiguration(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.IdleTimeout = time.Minute })
 	admin, slow := login(t, n), login(t, n, mcbp.FeatureDuplex, mcbp.FeatureClusterMapPushBrief)

@@ -42,7 +42,7 @@ func TestADroppedCollectionNeedsNoMemory(t *testing.T) {
 }
 
 // A collection may be dropped and created again with the same id while a replica is away. What the first one had is gone.
-func TestAReplicaLosesWhatWasInACollectionBefore(t *testing.T) {
+func TestAReplicaDropsTheOldDocumentsOfACollection(t *testing.T) {
 	p := pairOf(t, 7)
 	a := login(t, p.n0, mcbp.FeatureCollections)
 	require.NoError(t, p.n0.SetManifest(testBucket, withCollections(1, 8)))
@@ -59,7 +59,7 @@ func TestAReplicaLosesWhatWasInACollectionBefore(t *testing.T) {
 }
 
 // Whatever happens to collections and copies, a node finds on its disk what it has written there.
-func TestCollectionsAndRollbacksLeaveTheDiskWhole(t *testing.T) {
+func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 	long.Only(t)
 	random := seeds.Rand()
 	chance := func(n int) bool { return random.IntN(n) == 0 }
@@ -128,7 +128,7 @@ func TestCollectionsAndRollbacksLeaveTheDiskWhole(t *testing.T) {
 
 // Engines 8.0 keep no manifest on the disk, and take the one in CREATE_BUCKET. Those of version 7.2 find theirs again. What
 // the copies have is there in any case.
-func TestAManifestAfterARestartIsThatOfTheCreation(t *testing.T) {
+func TestARestartRestoresTheInitialManifest(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		version kvnode.Version
@@ -180,7 +180,7 @@ func TestAManagedBucketLosesItsManifestInARestart(t *testing.T) {
 }
 
 // Without a manager nobody else has them.
-func TestANodeAloneKeepsItsCollections(t *testing.T) {
+func TestAStandaloneNodeKeepsItsCollections(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.BucketsOnDemand = true })
 	_, err := n.ServeAlone(t.Context(), "mine", 8)
 	require.NoError(t, err)

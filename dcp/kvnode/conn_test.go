@@ -16,7 +16,7 @@ import (
 
 // If a peer sends requests without reading, the node waits instead of buffering more, even on a DCP connection, where
 // another goroutine writes.
-func TestWhatWaitsForASlowPeerIsBounded(t *testing.T) {
+func TestTheQueueForASlowPeerIsBounded(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive)
 	const size, requests = 256 << 10, 200
 	_, status := b.vb(1).write(mcbp.OpSet, &item{key: "\x00k", value: make([]byte, size)}, 0, time.Now())
@@ -50,7 +50,7 @@ func TestWhatWaitsForASlowPeerIsBounded(t *testing.T) {
 
 // For a client that does not read, at most one announcement is being written and one waits, however often the
 // configuration changes.
-func TestWhatWaitsToBeAnnouncedIsBounded(t *testing.T) {
+func TestTheNotificationQueueIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &Node{opts: Options{IdleTimeout: time.Minute}, log: slog.New(slog.DiscardHandler), conns: map[*conn]struct{}{}}
 		near, far := net.Pipe()
@@ -81,7 +81,7 @@ func TestWhatWaitsToBeAnnouncedIsBounded(t *testing.T) {
 }
 
 // Clients that have not logged in are not told about configurations, just as they may not ask for them.
-func TestStrangersAreToldOfNoConfiguration(t *testing.T) {
+func TestUnauthenticatedClientsGetNoConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		opts := Options{User: "u", Password: "p", IdleTimeout: time.Minute}
 		n := &Node{opts: opts, log: slog.New(slog.DiscardHandler), conns: map[*conn]struct{}{}}

@@ -64,7 +64,7 @@ func (c *client) failoverLog(vb uint16) []mcbp.FailoverEntry {
 	return parsed(c.t, mcbp.ParseFailoverLog, c.ok(&mcbp.Packet{Opcode: mcbp.OpGetFailoverLog, VBucket: vb}).Value())
 }
 
-func TestTheDiskLagsAndNobodyWaitsForIt(t *testing.T) {
+func TestWritesDoNotWaitForALaggingDisk(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) {
 		o.DiskRate, o.PersistenceTimeout = kvnode.DiskStalled, 20*time.Millisecond
 	})
@@ -216,7 +216,7 @@ func TestAnotherNodeTakesTheDirectoryOver(t *testing.T) {
 }
 
 // Whatever name or size a client chooses for a bucket, the node can start again.
-func TestEveryBucketThatThereIsComesBack(t *testing.T) {
+func TestAllBucketsSurviveARestart(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t))
 	c := login(t, n)
 	created := func(name, config string) mcbp.Status {
@@ -230,7 +230,7 @@ func TestEveryBucketThatThereIsComesBack(t *testing.T) {
 }
 
 // After a restart, data counts towards the quota as before, and expires when it would have.
-func TestWhatComesBackIsReckonedAsBefore(t *testing.T) {
+func TestMemoryAccountingSurvivesARestart(t *testing.T) {
 	h := newHand()
 	n := startNode(t, "n0", onDisks(t), h.set)
 	c := login(t, n)
@@ -643,7 +643,7 @@ func (d *damaged) client(n *kvnode.Node) *client {
 }
 
 // A copy that cannot be read completely is empty and not active. The others are served, and the file is kept.
-func TestADamagedDocumentTakesItsVBucketAlong(t *testing.T) {
+func TestACorruptDocumentInvalidatesItsVBucket(t *testing.T) {
 	d := newDamaged(t)
 	broken := bytes.ReplaceAll(d.whole, []byte("value 19 of"), []byte("value 91 of"))
 	require.NotEqual(t, d.whole, broken)

@@ -91,7 +91,7 @@ func expiring(key string, expiry uint32) *mcbp.Packet {
 }
 
 // Consumers that have negotiated it receive an EXPIRATION, others a deletion in their layout.
-func TestStreamsTellOfExpirations(t *testing.T) {
+func TestStreamsReportExpirations(t *testing.T) {
 	h := newHand()
 	n := startNode(t, "n0", h.set)
 	admin := login(t, n)
@@ -190,7 +190,7 @@ func TestNothingExpiresAtTheEndOfATakeover(t *testing.T) {
 	assert.Equal(t, "1", c.stat("vbucket-seqno", 7, "high_seqno"))
 }
 
-func TestReplicasAreReadByThoseWhoAskForOne(t *testing.T) {
+func TestReplicasServeOnlyReplicaReads(t *testing.T) {
 	c := login(t, startNode(t, "n0"))
 	c.setVBucket(1, mcbp.VBucketActive)
 	c.set(1, "k", "v")
@@ -313,7 +313,7 @@ func TestCounters(t *testing.T) {
 	}
 }
 
-func TestTouchChangesTheExpiryAlone(t *testing.T) {
+func TestTouchChangesOnlyTheExpiry(t *testing.T) {
 	c := login(t, startNode(t, "n0"), mcbp.FeatureJSON)
 	c.setVBucket(1, mcbp.VBucketActive)
 	expiry := binary.BigEndian.AppendUint32(nil, farFuture)
@@ -390,7 +390,7 @@ func TestQuietCommands(t *testing.T) {
 	}, heard)
 }
 
-func TestQuietCommandsDoWhatTheOthersDo(t *testing.T) {
+func TestQuietCommandsBehaveLikeNormalOnes(t *testing.T) {
 	c := login(t, startNode(t, "n0"), mcbp.FeatureCollections)
 	c.setVBucket(1, mcbp.VBucketActive)
 	store := make([]byte, 8)

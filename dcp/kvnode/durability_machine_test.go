@@ -97,7 +97,7 @@ func TestAWriteIsCommittedByTheMajorityOfEachChain(t *testing.T) {
 }
 
 // A write whose client has disconnected is decided by the node.
-func TestTheNodeEndsWhatNobodyWaitsFor(t *testing.T) {
+func TestTheNodeCompletesDurableWritesThatHaveNoWaiter(t *testing.T) {
 	n, err := Start(Options{Name: "n0"})
 	require.NoError(t, err)
 	defer func() { require.NoError(t, n.Close()) }()
@@ -118,7 +118,7 @@ func TestTheNodeEndsWhatNobodyWaitsFor(t *testing.T) {
 
 // A copy's progress with prepares includes decided ones, in any order, but nothing from an incomplete snapshot: the
 // decision on one write says nothing about others, which something newer may have replaced.
-func TestWhatHasEndedIsPreparedToo(t *testing.T) {
+func TestCompletedWritesCountAsPrepared(t *testing.T) {
 	d := newDurability("a")
 	for seqno := uint64(1); seqno <= 3; seqno++ {
 		d.prepare(preparedWrite{seqno: seqno, level: mcbp.DurabilityPersistToMajority})
@@ -267,7 +267,7 @@ func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 
 // A replica only acknowledges a write if it has it and all earlier ones, each as its level requires, in a complete
 // snapshot.
-func TestAReplicaSaysWhatItHas(t *testing.T) {
+func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := newDurability("b")
 		var high, complete, persisted, said uint64

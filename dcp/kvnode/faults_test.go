@@ -270,7 +270,7 @@ func TestFaultOutlivesItsConnection(t *testing.T) {
 }
 
 // A plan that is not armed changes nothing.
-func TestAPlanThatIsNotArmedIsInvisible(t *testing.T) {
+func TestAnUnarmedPlanHasNoEffect(t *testing.T) {
 	for _, kind := range fault.Kinds() {
 		plan := fault.New(fault.Options{Kind: kind, VB: fault.AnyVBucket})
 		p := pairWith(t, hooked(plan), 7)

@@ -62,7 +62,7 @@ func TestADiskThatFails(t *testing.T) {
 }
 
 // What a full disk does not take waits in memory, and the reason is to be seen. When there is room again, it goes there.
-func TestAFullDiskIsNamedUntilThereIsRoom(t *testing.T) {
+func TestAFullDiskIsReportedUntilSpaceIsFreed(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive, func(o *Options) {
 		o.Dir, o.DiskNoSync, o.PersistenceTimeout = t.TempDir(), true, time.Millisecond
 	})
@@ -96,7 +96,7 @@ func TestAFullDiskIsNamedUntilThereIsRoom(t *testing.T) {
 	assert.Empty(t, b.flusher.trouble.reason())
 }
 
-func TestFullDisksAreKnownByTheirErrors(t *testing.T) {
+func TestDiskFullErrorsAreRecognised(t *testing.T) {
 	path := &fs.PathError{Op: "write", Path: "a", Err: syscall.ENOSPC}
 	for _, err := range []error{path, fmt.Errorf("file resize error: %s", path), syscall.EDQUOT} { //nolint:errorlint // as bbolt does
 		assert.True(t, disk.IsFull(err), err)
@@ -106,7 +106,7 @@ func TestFullDisksAreKnownByTheirErrors(t *testing.T) {
 }
 
 // A transaction takes many vbuckets, up to a limit.
-func TestATransactionIsOfAFewMegabytes(t *testing.T) {
+func TestTransactionSizeIsBounded(t *testing.T) {
 	b := diskBucket(t)
 	b.node.pace.set(DiskStalled)
 	for vb := range uint16(8) {
@@ -129,7 +129,7 @@ func TestATransactionIsOfAFewMegabytes(t *testing.T) {
 }
 
 // Changes gather between two rounds, but not while somebody waits for them to be on disk.
-func TestWhoWaitsForTheDiskHurriesIt(t *testing.T) {
+func TestWaitingForPersistenceTriggersAFlush(t *testing.T) {
 	n := &Node{log: slog.New(slog.DiscardHandler)}
 	b, err := newBucket(n, "b", 8, 0, true)
 	require.NoError(t, err)
@@ -165,7 +165,7 @@ func TestWhoWaitsForTheDiskHurriesIt(t *testing.T) {
 }
 
 // Any number of callers may wait for a hanging disk and leave again without using up memory.
-func TestWhoWaitsForTheDiskTakesNoMemory(t *testing.T) {
+func TestWaitingForPersistenceLeaksNoMemory(t *testing.T) {
 	b := diskBucket(t)
 	b.node.pace.set(DiskStalled)
 	require.Equal(t, mcbp.StatusSuccess, b.setVBucket(7, mcbp.VBucketActive, nil))
@@ -184,7 +184,7 @@ func TestWhoWaitsForTheDiskTakesNoMemory(t *testing.T) {
 }
 
 // If a node goes down in the middle of a transaction, it is not committed.
-func TestATransactionIsDoneOrNot(t *testing.T) {
+func TestTransactionsAreAtomic(t *testing.T) {
 	b := diskBucket(t)
 	file := b.flusher.file
 	h := header{State: mcbp.VBucketActive, Log: newFailoverLog(), High: 1, SnapStart: 1, SnapEnd: 1}
@@ -202,7 +202,7 @@ func TestATransactionIsDoneOrNot(t *testing.T) {
 }
 
 // Waiting takes no longer than the disk requires, and a change of its speed takes effect at once.
-func TestThePaceChangesUnderWay(t *testing.T) {
+func TestTheFlushRateCanChangeAtRuntime(t *testing.T) {
 	p := newPace(1) // one byte per second
 	done := make(chan bool)
 	go func() { done <- p.wait(1<<40, nil) }()

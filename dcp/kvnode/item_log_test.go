@@ -143,7 +143,7 @@ func keyOf(i int) string { return fmt.Sprintf("\x00document-%08d", i) }
 
 // What the quota counts is what is allocated, whatever the size and number of the documents: neither a full node without
 // documents, nor one that takes twice its quota.
-func TestWhatItemsCost(t *testing.T) {
+func TestMemoryCostOfItems(t *testing.T) {
 	long.Only(t)
 	for _, size := range []int{0, 16, 256, 4096} {
 		value := make([]byte, size)

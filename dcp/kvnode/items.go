@@ -73,7 +73,7 @@ func (it *item) version() uint64 {
 }
 
 // itemOverhead is what an item costs beyond its key, with collection id, and value, in bytes: its other fields, its
-// place in the index, and some unused memory. TestWhatItemsCost compares it with what is allocated.
+// place in the index, and some unused memory. TestMemoryCostOfItems compares it with what is allocated.
 const itemOverhead = 47
 
 func (it *item) size() int64 { return itemSize(len(it.key), len(it.value)) }

@@ -101,7 +101,7 @@ func storm(t *testing.T, n *kvnode.Node, number uint64, stop <-chan struct{}) {
 }
 
 // A node can go down and come up whatever its clients are doing, and a bucket then either exists or does not.
-func TestANodeGoesDownAndUpInAStorm(t *testing.T) {
+func TestANodeRestartsUnderHeavyLoad(t *testing.T) {
 	long.Only(t)
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", Dir: t.TempDir(), DiskNoSync: true, PersistenceTimeout: 10 * time.Millisecond})
 	require.NoError(t, err)
@@ -232,7 +232,7 @@ func TestAProcessThatIsKilledKeepsWhatIsOnDisk(t *testing.T) {
 
 // After a restart, real engines have no bucket until it is created; then its vbuckets have their former states,
 // including actives.
-func TestABucketOnDemandComesBackWithItsStatesAndStoresNothing(t *testing.T) {
+func TestAnOnDemandBucketReloadsItsStatesAndRefusesWrites(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.BucketsOnDemand = true })
 	c := login(t, n)
 	c.setVBucket(1, mcbp.VBucketActive)

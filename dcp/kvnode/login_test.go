@@ -63,7 +63,7 @@ func (c *client) in() bool {
 	return c.do(&mcbp.Packet{Opcode: mcbp.OpListBuckets}).Status() == mcbp.StatusSuccess
 }
 
-func TestScramLetsInWhoKnowsThePassword(t *testing.T) {
+func TestSCRAMAcceptsTheRightPassword(t *testing.T) {
 	n := startNode(t, "n0")
 	for mechanism := range scramHashes {
 		t.Run(mechanism, func(t *testing.T) {
@@ -101,7 +101,7 @@ func TestScramTakesNamesAndPasswordsAsTheyAre(t *testing.T) {
 	}
 }
 
-func TestScramKeepsOthersOut(t *testing.T) {
+func TestSCRAMRefusesWrongCredentials(t *testing.T) {
 	n := startNode(t, "n0")
 	for mechanism := range scramHashes {
 		for name, who := range map[string][3]string{
@@ -141,7 +141,7 @@ func TestScramNamesCannotBeProbed(t *testing.T) {
 	assert.NotEqual(t, saltOf(t, n, "SCRAM-SHA1", testUser), saltOf(t, startNode(t, "n1"), "SCRAM-SHA1", testUser))
 }
 
-func TestAConversationEndsWithTheFirstMistake(t *testing.T) {
+func TestASASLExchangeEndsAtTheFirstError(t *testing.T) {
 	const mechanism = "SCRAM-SHA256"
 	n := startNode(t, "n0")
 	for name, disturb := range map[string]func(c *client, proof string) mcbp.Status{
@@ -200,7 +200,7 @@ func TestMalformedLoginsAreRefused(t *testing.T) {
 	}
 }
 
-func TestOnlyTheMechanismsOfTheOptionsAreTaken(t *testing.T) {
+func TestOnlyConfiguredMechanismsAreAccepted(t *testing.T) {
 	plain := sasl(mcbp.OpSASLAuth, "PLAIN", "\x00"+testUser+"\x00"+testPassword)
 	c := connect(t, startNode(t, "n0", func(o *kvnode.Options) { o.Mechanisms = []string{"SCRAM-SHA1", "SCRAM-SHA512"} }))
 	assert.Equal(t, "SCRAM-SHA512 SCRAM-SHA1", string(c.ok(&mcbp.Packet{Opcode: mcbp.OpSASLListMechs}).Value()))

@@ -68,7 +68,7 @@ func TestManifestsThatAreInvalid(t *testing.T) {
 	assert.Equal(t, mcbp.StatusNotSupported, status)
 }
 
-func TestAManifestComesBackAsItWas(t *testing.T) {
+func TestAManifestRoundTrips(t *testing.T) {
 	long := strings.Repeat("x", 251)
 	text := `{"scopes":[{"collections":[{"name":"_default","uid":"0"},{"history":true,"maxTTL":0,"metered":true,"name":"%a-B_1","uid":"b"}],` +
 		`"name":"_default","uid":"0"},{"collections":[],"name":"` + long + `","uid":"8"}],"uid":"ff"}`
@@ -77,7 +77,7 @@ func TestAManifestComesBackAsItWas(t *testing.T) {
 	assert.Equal(t, text, string(m.text))
 }
 
-func TestWhichManifestMayFollow(t *testing.T) {
+func TestValidManifestTransitions(t *testing.T) {
 	now := scopes(5, "a:8", "a.x:9", "_default.y:a")
 	for name, c := range map[string]struct {
 		next, why string
@@ -107,7 +107,7 @@ func TestWhichManifestMayFollow(t *testing.T) {
 
 // Whatever the manager changes at once, the events lead from one manifest to the next, also on a replica, which gets
 // them in either encoding, and after a restart, which finds them among the documents.
-func TestEventsLeadFromManifestToManifest(t *testing.T) {
+func TestSystemEventsTransformOneManifestIntoTheNext(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		active := firstManifest.open
 		replicas := map[bool]*collectionSet{true: active, false: active}
@@ -162,7 +162,7 @@ func TestEventsLeadFromManifestToManifest(t *testing.T) {
 }
 
 // What an engine of version 8.0 has sent for these events.
-func TestEventsOfEngines(t *testing.T) {
+func TestSystemEventsOfRealEngines(t *testing.T) {
 	for value, want := range map[string]collectionEvent{
 		"140000000000000000000a0018000c00040008000a00000009000000100000000100000000000000000000000400000073686f7000000000": {
 			kind: mcbp.EventScopeCreate, manifest: 1, scope: 9, name: "shop",
@@ -187,7 +187,7 @@ func TestEventsOfEngines(t *testing.T) {
 }
 
 // An event from a peer is checked before anything reads it.
-func TestEventsThatAreCutOff(t *testing.T) {
+func TestTruncatedSystemEvents(t *testing.T) {
 	e := collectionEvent{kind: mcbp.EventCollectionBegin, manifest: 7, scope: 8, collection: 300, name: "orders", ttl: maxTTL{true, 60}}
 	whole := e.flat()
 	back, ok := parseFlat(e.kind, whole)

@@ -253,7 +253,7 @@ func TestAFullBufferStopsNoNoops(t *testing.T) {
 }
 
 // An acknowledgement's opaque is the next in the consumer's sequence.
-func TestBufferAcksCountOn(t *testing.T) {
+func TestBufferAcksAccumulate(t *testing.T) {
 	n := startNode(t, "n1")
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
 	c := openDCP(t, n, kvnode.RoleConsumer, testLink, "")
@@ -267,7 +267,7 @@ func TestBufferAcksCountOn(t *testing.T) {
 	}
 }
 
-func TestTheOlderEngineHasItsOwnWordForNoConnection(t *testing.T) {
+func TestTheOlderEngineReportsAMissingConnectionDifferently(t *testing.T) {
 	for version, want := range map[kvnode.Version]string{kvnode.Version72: "does_not_exist", kvnode.Version80: "connection_does_not_exist"} {
 		n := startNode(t, "n0", func(o *kvnode.Options) { o.Version = version })
 		c := login(t, n)

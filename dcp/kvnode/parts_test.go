@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestReaderCutsFrames(t *testing.T) {
+func TestReaderSplitsInputIntoFrames(t *testing.T) {
 	small := (&mcbp.Packet{Opcode: mcbp.OpNoop}).Frame()
 	large := (&mcbp.Packet{Opcode: mcbp.OpSet, Value: bytes.Repeat([]byte("v"), 5*readBufferSize)}).Frame()
 	stream := bytes.Join([][]byte{small, large, small, small}, nil)
@@ -44,7 +44,7 @@ func TestReaderCutsFrames(t *testing.T) {
 	}
 }
 
-func TestReaderDoesNotGrowOnTheWordOfAHeader(t *testing.T) {
+func TestReaderDoesNotAllocateForADeclaredLength(t *testing.T) {
 	f := (&mcbp.Packet{Opcode: mcbp.OpSet, Value: make([]byte, maxBody)}).Frame()
 	r := newFrameReader(bytes.NewReader(f[:mcbp.HeaderLen]))
 	_, ok, err := r.next(maxBody)
@@ -93,7 +93,7 @@ func (g *gate) Write(b []byte) (int, error) {
 	return g.written.Write(b)
 }
 
-func TestOutboxGathersWhileItWrites(t *testing.T) {
+func TestOutboxBatchesDuringAWrite(t *testing.T) {
 	o, w := newOutbox(), newGate()
 	o.append([]byte("a"))
 	done := make(chan error)
@@ -111,7 +111,7 @@ func TestOutboxGathersWhileItWrites(t *testing.T) {
 	assert.Zero(t, o.len())
 }
 
-func TestOutboxFailureLetsEverybodyGo(t *testing.T) {
+func TestOutboxFailureReleasesAllWaiters(t *testing.T) {
 	o, w := newOutbox(), newGate()
 	w.err = errors.New("broken")
 	o.append(make([]byte, 100))
@@ -275,7 +275,7 @@ func TestDurabilityIsFoundAmongFramingExtras(t *testing.T) {
 }
 
 // Whatever a client sends is refused or carried out.
-func TestAnyRequestForPartsHasAnAnswer(t *testing.T) {
+func TestEverySubdocRequestGetsAResponse(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		path := rapid.Custom(func(t *rapid.T) []byte {
 			op := rapid.SampledFrom([]byte{0, 1, 4, 0xc5, 0xc8, 0xca, 0xcb, 0xcd, 0xcf, 0xd2, 0xd3}).Draw(t, "command")

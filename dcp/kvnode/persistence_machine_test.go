@@ -218,7 +218,7 @@ func (m *flushing) check(t *rapid.T) {
 
 // However far the disk lags, it has the copy as it was at some moment, every seqno that counts as persisted is there,
 // and a restarted copy is in a state that has existed.
-func TestTheDiskHasTheCopyAsItWas(t *testing.T) {
+func TestAPersistedCopyRoundTrips(t *testing.T) {
 	long.Only(t)
 	d, err := disk.Open(t.TempDir(), true)
 	require.NoError(t, err)
@@ -282,7 +282,7 @@ func TestOtherRestartsChangeNothing(t *testing.T) {
 	}
 }
 
-func TestRecordsThatAreNotOursAreRefused(t *testing.T) {
+func TestForeignRecordsAreRefused(t *testing.T) {
 	it := &item{key: "k", value: []byte("v"), seqno: 3, rev: 2, cas: 9, flags: 1, expiry: 2, datatype: mcbp.DatatypeJSON}
 	record := encodeItem(it)
 	back, err := decodeItem("k", record)

@@ -60,7 +60,7 @@ func TestAFullBucketIsNamed(t *testing.T) {
 }
 
 // A quota for some documents has room for them, and not for many more.
-func TestAQuotaForSoManyDocuments(t *testing.T) {
+func TestQuotaForADocumentCount(t *testing.T) {
 	c := login(t, startNode(t, "n0"))
 	c.smallBucket(int(kvnode.QuotaFor(100, 3+200)))
 	c.setVBucket(7, mcbp.VBucketActive)

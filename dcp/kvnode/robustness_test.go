@@ -63,7 +63,7 @@ func TestStrayAnswersCloseADCPConnection(t *testing.T) {
 }
 
 // Secrets and documents stay out of the log, even if a peer sends garbage.
-func TestTheLogKeepsSecrets(t *testing.T) {
+func TestTheLogContainsNoSecrets(t *testing.T) {
 	var buffer syncBuffer
 	n := startNode(t, "n0", func(o *kvnode.Options) {
 		o.Log = slog.New(slog.NewJSONHandler(&buffer, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -165,7 +165,7 @@ func TestRulesCount(t *testing.T) {
 	assert.Equal(t, "...", s.admin.refused(3), "of another name")
 }
 
-func TestRulesDrawLotsThatCanBeDrawnAgain(t *testing.T) {
+func TestRandomRulesAreReproducible(t *testing.T) {
 	draw := func(seed uint64) string {
 		s := stageOf(t, fault.NewScript(seed))
 		s.add(fault.Rule{Match: received(aSet), Probability: 0.5, Do: busy})
@@ -178,7 +178,7 @@ func TestRulesDrawLotsThatCanBeDrawnAgain(t *testing.T) {
 	assert.NotEqual(t, first, draw(2))
 }
 
-func TestTheFirstRuleThatIsDueStrikes(t *testing.T) {
+func TestTheFirstDueRuleFires(t *testing.T) {
 	s := stageFor(t)
 	s.add(fault.Rule{Name: "one", Match: received(aSet), Times: 1, Do: busy})
 	two := s.add(fault.Rule{Name: "two", Match: received(aSet), After: 1, Do: fault.Answer{Status: mcbp.StatusNoMemory}})
@@ -188,7 +188,7 @@ func TestTheFirstRuleThatIsDueStrikes(t *testing.T) {
 	assert.Equal(t, 1, two.Count())
 }
 
-func TestRulesFitByConnectionAndFrame(t *testing.T) {
+func TestRulesMatchByConnectionAndFrame(t *testing.T) {
 	s := stageFor(t)
 	s.admin.setVBucket(8, mcbp.VBucketActive)
 	peer := s.victim.socket.LocalAddr().String()
@@ -232,7 +232,7 @@ func TestRulesFitByConnectionAndFrame(t *testing.T) {
 }
 
 // An answer matches by its request's vbucket, and by its status.
-func TestRulesFitAnswers(t *testing.T) {
+func TestRulesMatchResponses(t *testing.T) {
 	s := stageFor(t)
 	s.admin.setVBucket(8, mcbp.VBucketActive)
 	f := s.add(fault.Rule{
@@ -246,7 +246,7 @@ func TestRulesFitAnswers(t *testing.T) {
 	assert.Equal(t, 1, f.Count())
 }
 
-func TestRulesFitTheEndsOfAReplication(t *testing.T) {
+func TestRulesMatchProducerOrConsumer(t *testing.T) {
 	p, script := scriptedPair(t, 7)
 	names := map[fault.Role]*fault.Fault{}
 	for _, role := range []fault.Role{fault.Consumer, fault.Producer} {

@@ -131,7 +131,7 @@ func TestAnswer(t *testing.T) {
 }
 
 // An answer can be replaced as the consumer receives it.
-func TestAnswerThatIsReceived(t *testing.T) {
+func TestTheAnswerActionOnAReceivedFrame(t *testing.T) {
 	p, script := scriptedPair(t, 7)
 	addRule(t, script, fault.Rule{
 		Match: fault.Match{Role: fault.Consumer, Direction: fault.Received, Frames: fault.Answers, Opcodes: []mcbp.Opcode{mcbp.OpDCPStreamReq}},
@@ -323,7 +323,7 @@ func TestRefuseRollback(t *testing.T) {
 	p.same(t, 7)
 }
 
-func TestLiesAboutSeqnos(t *testing.T) {
+func TestFalsifiedSeqnos(t *testing.T) {
 	s := stageFor(t)
 	s.admin.setVBucket(8, mcbp.VBucketActive)
 	for range 5 {
@@ -358,7 +358,7 @@ func TestLiesAboutSeqnos(t *testing.T) {
 }
 
 // The failover log in the answer to a STREAM_REQ.
-func TestLiesInTheFailoverLogOfAStream(t *testing.T) {
+func TestFalsifiedFailoverLogOfAStream(t *testing.T) {
 	p, script := scriptedPair(t, 7, 8)
 	addRule(t, script, fault.Rule{Match: fault.Match{Role: fault.Producer, VBuckets: []uint16{7}}, Do: fault.Seqnos{By: 9}})
 	for vb, want := range map[uint16]uint64{7: 9, 8: 0} {
@@ -397,7 +397,7 @@ func TestSlowDisk(t *testing.T) {
 }
 
 // On a node with a directory, flusher and warm-up are held up, clients are not.
-func TestSlowDiskOfANodeThatHasOne(t *testing.T) {
+func TestSlowDiskOnAPersistentNode(t *testing.T) {
 	script := fault.NewScript(1)
 	n := startNode(t, "n0", onDisks(t), scripted(script))
 	c := login(t, n)
@@ -506,7 +506,7 @@ func TestAPausedNodeAcceptsNobody(t *testing.T) {
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 }
 
-func TestPauseByAFrame(t *testing.T) {
+func TestAFrameTriggersAPause(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
 		s := stageFor(t)
 		f := s.add(fault.Rule{Match: match, Do: fault.Pause{}, Times: 1})
@@ -532,7 +532,7 @@ func TestPauseByAFrame(t *testing.T) {
 	}
 }
 
-func TestCutANode(t *testing.T) {
+func TestDisconnectANode(t *testing.T) {
 	script := fault.NewScript(1)
 	n0, n1 := startNode(t, "n0", scripted(script)), startNode(t, "n1", scripted(script))
 	spared, there := login(t, n0), login(t, n1)
@@ -556,7 +556,7 @@ func TestCutANode(t *testing.T) {
 }
 
 // A connection is only cut by its name once it has sent its name.
-func TestCutByName(t *testing.T) {
+func TestDisconnectByConnectionName(t *testing.T) {
 	s := stageFor(t)
 	s.add(fault.Rule{Do: fault.Cut{}})
 	_, err := s.victim.tryRead()

@@ -49,7 +49,7 @@ func TestDCPConnectionsAreListed(t *testing.T) {
 	eventually(t, "the closed one is gone", func() bool { return listed()["eq_dcpq:replication:n1->n0:default:type"] == "" })
 }
 
-func TestANameKicksAcrossRoles(t *testing.T) {
+func TestReusingANameClosesTheConnectionOfEitherRole(t *testing.T) {
 	n := startNode(t, "n1")
 	older := openDCP(t, n, kvnode.RoleProducer, testLink, "")
 	openDCP(t, n, kvnode.RoleConsumer, testLink, "n1")
@@ -158,7 +158,7 @@ func TestStreamRequestsThatAreRefused(t *testing.T) {
 }
 
 // Other DCP clients read up to a given seqno.
-func TestAStreamEndsAtItsEnd(t *testing.T) {
+func TestAStreamEndsAtItsEndSeqno(t *testing.T) {
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	admin.setVBucket(1, mcbp.VBucketActive)
@@ -262,7 +262,7 @@ func (c *client) progress(connection string) string {
 }
 
 // An estimate has three forms, because "not counted yet" must not look like 0.
-func TestTheEstimateOfABackfillIsNotTheNumberAlone(t *testing.T) {
+func TestABackfillEstimateIncludesAStatus(t *testing.T) {
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.CheckpointItems = 3 })
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketActive)
@@ -347,7 +347,7 @@ func (c *client) untilQuiet() (messages []mcbp.Frame) {
 
 // The producer sends while fewer bytes than the buffer's size are outstanding, so one message may exceed it, but
 // nothing more.
-func TestAProducerStopsAtTheBuffer(t *testing.T) {
+func TestAProducerStopsWhenTheFlowControlBufferIsFull(t *testing.T) {
 	n := startNode(t, "n0")
 	admin := login(t, n)
 	admin.setVBucket(1, mcbp.VBucketActive)
@@ -473,7 +473,7 @@ func TestNoops(t *testing.T) {
 }
 
 // A silent producer is given up on, however long the consumer was idle.
-func TestASilentProducerIsGivenUp(t *testing.T) {
+func TestASilentProducerIsDisconnected(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n1", func(o *kvnode.Options) { o.IdleTimeout = 200 * time.Millisecond })
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
@@ -502,7 +502,7 @@ func TestStreamsFromACopyThatRollsBackEnd(t *testing.T) {
 }
 
 // A producer that keeps asking for rollbacks is given up on after a few.
-func TestARollbackThatLeadsNowhereIsAnError(t *testing.T) {
+func TestARollbackWithoutProgressIsAnError(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketReplica)
@@ -516,7 +516,7 @@ func TestARollbackThatLeadsNowhereIsAnError(t *testing.T) {
 	assert.Equal(t, mcbp.OpDCPStreamReq, c.read().Opcode(), "the vbucket is free for another stream")
 }
 
-func TestMessagesThatDoNotFitAreRefused(t *testing.T) {
+func TestInvalidStreamMessagesAreRefused(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketReplica)

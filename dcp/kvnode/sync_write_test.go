@@ -111,7 +111,7 @@ func TestADurableWriteIsPreparedAcknowledgedAndCommitted(t *testing.T) {
 }
 
 // Durable writes have the same conditions as others, and may be deletions.
-func TestDurableWritesHaveConditions(t *testing.T) {
+func TestPreconditionsOfDurableWrites(t *testing.T) {
 	p := durablePair(t, `[["n0","n1"]]`)
 	durable := func(op mcbp.Opcode, key string, cas uint64) mcbp.Frame {
 		q := setPacket(7, key, "v")
@@ -194,7 +194,7 @@ func TestDurableWritesThatAreImpossible(t *testing.T) {
 }
 
 // A write that is not acknowledged in time is aborted, even if its client has left, and replicas hear of it.
-func TestADurableWriteWhoseTimeIsOverIsAborted(t *testing.T) {
+func TestADurableWriteIsAbortedOnTimeout(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2","n3"]]`)
 	p.a.set(7, "k", "old")
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, p.a.do(durably(setPacket(7, "k", "new"), majority, time.Millisecond)).Status())
@@ -217,7 +217,7 @@ func TestADurableWriteWhoseTimeIsOverIsAborted(t *testing.T) {
 }
 
 // The level decides on whose disk a write has to be.
-func TestTheLevelsWaitForTheirDisks(t *testing.T) {
+func TestDurabilityLevelsWaitForPersistence(t *testing.T) {
 	for _, l := range []struct {
 		level  mcbp.DurabilityLevel
 		active bool
@@ -330,7 +330,7 @@ func TestPreparesSurviveARestart(t *testing.T) {
 }
 
 // A replica that was away hears how its prepares ended, and gets the others as documents.
-func TestAReplicaThatWasAwayHearsOfTheEnd(t *testing.T) {
+func TestAReconnectedReplicaLearnsTheOutcomeOfAPrepare(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2","n3"]]`)
 	for i, key := range []string{"committed", "also", "replaced"} {
 		login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, key, "v"), majority, time.Hour))
@@ -426,7 +426,7 @@ func openStream(t *testing.T, n *kvnode.Node, consumer string, uuid, start, snap
 }
 
 // A consumer that stopped inside a snapshot may lack prepares that were decided in it.
-func TestACommitIsForThoseWhoHaveThePrepare(t *testing.T) {
+func TestCommitsAreOnlySentToConsumersWithThePrepare(t *testing.T) {
 	for _, c := range []struct {
 		start, snapStart, snapEnd uint64
 		want                      mcbp.Opcode
@@ -444,7 +444,7 @@ func TestACommitIsForThoseWhoHaveThePrepare(t *testing.T) {
 }
 
 // Only consumers with a name in the topology count.
-func TestAcknowledgementsAreThoseOfMembers(t *testing.T) {
+func TestOnlyAcknowledgementsFromChainMembersCount(t *testing.T) {
 	for name, counts := range map[string]bool{"": false, "n2": false, "n1": true} {
 		n := startNode(t, "n0")
 		a := login(t, n, durableFeatures...)
@@ -471,7 +471,7 @@ func TestAcknowledgementsAreThoseOfMembers(t *testing.T) {
 }
 
 // An acknowledgement is only valid while its stream exists: a replica that comes back must acknowledge again.
-func TestWhoHasGoneHasAcknowledgedNothing(t *testing.T) {
+func TestAcknowledgementsOfADepartedReplicaDoNotCount(t *testing.T) {
 	n := startNode(t, "n0")
 	a := login(t, n, durableFeatures...)
 	a.topology(7, `[["n0","n1","n2","n3"]]`)
@@ -493,7 +493,7 @@ func TestWhoHasGoneHasAcknowledgedNothing(t *testing.T) {
 }
 
 // A commit without a prepare means that the two are out of step: continuing would lose the document.
-func TestACommitOfNothingEndsTheConnection(t *testing.T) {
+func TestACommitWithoutAPrepareClosesTheConnection(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketReplica)
@@ -597,7 +597,7 @@ func TestADocumentThatReplacedAPrepareIsNotItsCommit(t *testing.T) {
 }
 
 // An ABORT must refer to an earlier seqno; otherwise a copy's knowledge of durable writes would be ahead of its seqnos.
-func TestAnAbortIsOfWhatWasBefore(t *testing.T) {
+func TestAnAbortAppliesToAnEarlierPrepare(t *testing.T) {
 	n := startNode(t, "n1", onDisks(t))
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketReplica)
@@ -613,7 +613,7 @@ func TestAnAbortIsOfWhatWasBefore(t *testing.T) {
 }
 
 // A durable deletion has the same time on replicas and active.
-func TestADurableDeletionHasOneTime(t *testing.T) {
+func TestADurableDeletionKeepsItsTimestamp(t *testing.T) {
 	h := newHand()
 	clocked := func(o *kvnode.Options) { o.Now = h.now }
 	p := durablePair(t, `[["n0","n1"]]`, clocked)
@@ -746,7 +746,7 @@ func (s *durableStorm) sent(key, value string, status mcbp.Status) {
 func (s *durableStorm) settle() { clear(s.values) }
 
 // Whatever happens in between, the replica ends up with the documents of its active, and without undecided writes.
-func TestAStormOfDurableWritesIsReplicated(t *testing.T) {
+func TestManyConcurrentDurableWritesAreReplicated(t *testing.T) {
 	for seed := range uint64(*storms) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			p := durablePair(t, withBoth)

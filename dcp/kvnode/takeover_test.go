@@ -207,7 +207,7 @@ func (s *stall) Received(_ kvnode.Connection, _ uint16, f mcbp.Frame) kvnode.Act
 func (s *stall) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action { return kvnode.Action{} }
 
 // The OPEN is only answered once the old connection has finished handling its current frame.
-func TestTheFenceWaitsForAFrameInTheWorks(t *testing.T) {
+func TestTheFenceWaitsForAFrameInProgress(t *testing.T) {
 	s := &stall{reached: make(chan struct{}), looked: make(chan struct{})}
 	n := startNode(t, "n1", func(o *kvnode.Options) { o.Hooks = s })
 	admin := login(t, n)

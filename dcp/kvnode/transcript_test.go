@@ -79,7 +79,7 @@ type consumerReplay struct {
 	asked bool
 }
 
-func TestConsumerSaysWhatTheRecordedOneSaid(t *testing.T) {
+func TestConsumerMatchesTheRecording(t *testing.T) {
 	for _, name := range []string{"add-three", "refused", "close", "close-while-adding", "takeover", "rollback", "end-active"} {
 		for _, version := range []kvnode.Version{kvnode.Version80, kvnode.Version72} {
 			t.Run(version.String()+"-"+name, func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestConsumerSaysWhatTheRecordedOneSaid(t *testing.T) {
 }
 
 // In the recording with an early STREAM_END, the consumer never answers. The node only does that with the fault.
-func TestFaultyConsumerSaysWhatTheRecordedOneSaid(t *testing.T) {
+func TestFaultyConsumerMatchesTheRecording(t *testing.T) {
 	plan := fault.New(fault.Options{Kind: fault.EarlyStreamEnd, VB: 35})
 	n := startNode(t, "n_B@127.0.0.1", func(o *kvnode.Options) { o.Hooks = plan.For("n_B@127.0.0.1") })
 	plan.Arm()
@@ -236,7 +236,7 @@ type producerReplay struct {
 	begun  map[mcbp.Opaque]int
 }
 
-func TestProducerSaysWhatTheRecordedOneSaid(t *testing.T) {
+func TestProducerMatchesTheRecording(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(transcriptDir, "*.txt"))
 	require.NoError(t, err)
 	require.Len(t, files, 16)

@@ -128,7 +128,7 @@ func TestRollbackPrunesTheFailoverLog(t *testing.T) {
 	assert.NotEqualValues(t, 5, v.log.uuid(), "nothing of the old history is left, so it has another name")
 }
 
-func TestCASGrowsWithTimeAndWithoutIt(t *testing.T) {
+func TestCASGrowsEvenIfTheClockStandsStill(t *testing.T) {
 	v := testVBucket(t, mcbp.VBucketActive)
 	v.lastCAS = 1 << 62
 	assert.EqualValues(t, 1<<62+1, v.nextCAS(), "the clock is behind")
@@ -276,7 +276,7 @@ func TestUUIDsFitInFortyEightBits(t *testing.T) {
 }
 
 // If two clients create or delete the same bucket at once, one of them has to retry.
-func TestABucketIsCreatedOrDeletedByOneAtATime(t *testing.T) {
+func TestBucketCreationAndDeletionAreSerialised(t *testing.T) {
 	n, _ := startInside(t, mcbp.VBucketActive)
 	require.True(t, n.manage("b"))
 	assert.Equal(t, mcbp.StatusTemporaryFailure, n.deleteBucket("b", nil))
@@ -319,7 +319,7 @@ func TestStatWarmupWhileAWarmUpFails(t *testing.T) {
 }
 
 // If another change comes between the read and the write of an update, the update starts over from the new version.
-func TestAnUpdateStartsOverFromWhatIsThere(t *testing.T) {
+func TestAnUpdateRetriesFromTheCurrentDocument(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive)
 	c, v := &conn{node: n}, b.vb(1)
 	between := func(op mcbp.Opcode, value string) {

@@ -95,7 +95,7 @@ func TestPartsAreReadInPlace(t *testing.T) {
 }
 
 // A length claimed by a peer allocates nothing before the bytes have arrived.
-func TestALengthAloneAllocatesNothing(t *testing.T) {
+func TestADeclaredLengthAllocatesNothing(t *testing.T) {
 	header := (&Packet{Opcode: OpDCPMutation, Extras: make([]byte, 31)}).Frame()[:HeaderLen]
 	binary.BigEndian.PutUint32(header[8:], DefaultMaxBody)
 	inBounds(t, 0, func() {

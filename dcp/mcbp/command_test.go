@@ -169,7 +169,7 @@ func TestVBSeqnoLists(t *testing.T) {
 	assert.Error(t, err)
 }
 
-func TestServerOpcodesAreASpaceOfTheirOwn(t *testing.T) {
+func TestServerOpcodesHaveTheirOwnNamespace(t *testing.T) {
 	f := (&Packet{Magic: MagicServerRequest, Opcode: 1, Opaque: Opaque{9}, Value: []byte("map")}).Frame()
 	assert.Equal(t, "server opcode 0x01 (response false) opaque=09000000 body=3", f.String())
 	f = (&Packet{Magic: MagicServerResponse, Opcode: 1}).Frame()

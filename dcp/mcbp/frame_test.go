@@ -62,7 +62,7 @@ func TestMalformedFrames(t *testing.T) {
 	}
 }
 
-func TestAppendRefusesWhatNoLengthFieldCanSay(t *testing.T) {
+func TestAppendRefusesOversizedFields(t *testing.T) {
 	for name, p := range map[string]*Packet{
 		"extras":                       {Extras: make([]byte, 256)},
 		"key":                          {Key: make([]byte, 65536)},

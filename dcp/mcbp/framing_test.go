@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestFrameInfosByHand(t *testing.T) {
+func TestFrameInfoTestVectors(t *testing.T) {
 	long := bytes.Repeat([]byte{'u'}, 20)
 	for name, v := range map[string]struct {
 		encoded []byte
@@ -118,7 +118,7 @@ func TestFrameInfosThatDoNotFit(t *testing.T) {
 	assert.Equal(t, longest, got)
 }
 
-func TestCollectionIDsByHand(t *testing.T) {
+func TestCollectionIDTestVectors(t *testing.T) {
 	for id, want := range map[uint32]string{
 		0: "\x00", 8: "\x08", 0x7f: "\x7f", 0x80: "\x80\x01", 0x3fff: "\xff\x7f", 0x4000: "\x80\x80\x01", 0xcafe: "\xfe\x95\x03",
 		1<<21 - 1: "\xff\xff\x7f", 1 << 21: "\x80\x80\x80\x01", 1 << 28: "\x80\x80\x80\x80\x01", math.MaxUint32: "\xff\xff\xff\xff\x0f",
@@ -136,7 +136,7 @@ func TestCollectionIDsByHand(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoCollectionID(t *testing.T) {
+func TestInvalidCollectionIDs(t *testing.T) {
 	for name, key := range map[string]string{
 		"nothing":              "",
 		"cut short":            "\x80",

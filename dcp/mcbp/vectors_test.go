@@ -76,7 +76,7 @@ func unhex(t testing.TB, digits string) []byte {
 	return b
 }
 
-func TestOurOwnOpenIsSpelledAsManagersSpellIt(t *testing.T) {
+func TestOurOpenFrameMatchesRecordedManagers(t *testing.T) {
 	f := Frame(Open{Name: "n", Flags: OpenFlagsReplicaConsumer, ConsumerName: `a"b`}.Append(nil))
 	assert.True(t, bytes.HasSuffix(f, []byte(`n{"consumer_name": "a\"b"}`)), "%q", f.Value())
 	assert.Equal(t, DatatypeJSON, f.Datatype())
@@ -141,7 +141,7 @@ func TestCacheRecords(t *testing.T) {
 }
 
 // A client's durable write: the requirement is a frame info, before everything else.
-func TestADurableSetByHand(t *testing.T) {
+func TestDurableSetTestVector(t *testing.T) {
 	f := frameOf(t, "08 01 04 05 08 00 0005 00000013 00000007 0000000000000000 13 02 01f4 0000000000000000 6b65793031 7677")
 	info, rest, err := NextFrameInfo(f.FramingExtras())
 	require.NoError(t, err)

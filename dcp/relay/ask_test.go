@@ -52,7 +52,7 @@ func TestDefaultTablesOnlyAskAboutFramesThatOpenOrCloseStreamsOrSetStates(t *tes
 	}
 }
 
-func TestTableKeepsMagicsApart(t *testing.T) {
+func TestTableDistinguishesMagicBytes(t *testing.T) {
 	table := new(relay.Table)
 	magics := []mcbp.Magic{0x80, 0x81, 0x82, 0x83, 0x08, 0x18}
 	for i, m := range magics {
@@ -66,7 +66,7 @@ func TestTableKeepsMagicsApart(t *testing.T) {
 }
 
 // An action for an opcode under one magic does not apply to the same opcode under another, in either direction.
-func TestActionsAreThoseOfTheFramesOwnMagic(t *testing.T) {
+func TestActionsDependOnTheMagicByte(t *testing.T) {
 	magics := []mcbp.Magic{0x80, 0x81, 0x82, 0x83, 0x08, 0x18}
 	for _, dropped := range magics {
 		table := new(relay.Table)
@@ -85,7 +85,7 @@ func TestActionsAreThoseOfTheFramesOwnMagic(t *testing.T) {
 	}
 }
 
-func TestConsecutiveAskedFramesAreOneBatchWithVerdictsInOrder(t *testing.T) {
+func TestConsecutiveInterceptedFramesAreDecidedInOneBatch(t *testing.T) {
 	var batches [][]mcbp.Frame
 	decider := deciderFunc(func(_ context.Context, side relay.Side, frames []mcbp.Frame, verdicts []relay.Verdict) error {
 		assert.Equal(t, relay.Producer, side)
@@ -118,7 +118,7 @@ func TestConsecutiveAskedFramesAreOneBatchWithVerdictsInOrder(t *testing.T) {
 	assert.Equal(t, [][]mcbp.Frame{sent[:10], sent[11:13]}, batches)
 }
 
-func TestWhatWasReadBeforeAnAskIsWrittenBeforeIt(t *testing.T) {
+func TestEarlierFramesAreWrittenBeforeADecision(t *testing.T) {
 	asked, proceed := make(chan struct{}), make(chan struct{})
 	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(ctx context.Context, _ relay.Side, _ []mcbp.Frame, _ []relay.Verdict) error {
 		asked <- struct{}{}
@@ -136,7 +136,7 @@ func TestWhatWasReadBeforeAnAskIsWrittenBeforeIt(t *testing.T) {
 	g.expect(relay.Consumer, join(streamEnd(1, 0), noop(2)))
 }
 
-func TestBothDirectionsAskAtOnce(t *testing.T) {
+func TestBothDirectionsRequestDecisionsConcurrently(t *testing.T) {
 	both := make(chan relay.Side, 2)
 	release := make(chan struct{})
 	g := start(t, tcp, relay.Config{Decider: deciderFunc(func(ctx context.Context, side relay.Side, _ []mcbp.Frame, _ []relay.Verdict) error {
@@ -192,7 +192,7 @@ func TestFramesOfAFailedDecisionStayAsTheyAre(t *testing.T) {
 type nobody struct{ actors.Base }
 
 // Asking a dead process stops the relay.
-func TestAskToADeadProcessStopsTheRelay(t *testing.T) {
+func TestADeadDeciderStopsTheRelay(t *testing.T) {
 	system := actors.NewSystem(actors.Options{})
 	defer func() { require.NoError(t, system.Close(context.Background())) }()
 	pid, err := system.Start(t.Context(), nobody{})
@@ -228,7 +228,7 @@ func TestDeciderContextEndsWithTheRelay(t *testing.T) {
 	assert.Equal(t, relay.Consumer, f.Side, "the closed socket came first, not the decider's error")
 }
 
-func TestAskedFrameSplitEverywhereIsHandedOverWhole(t *testing.T) {
+func TestAnInterceptedFrameIsReassembledAtAnySplit(t *testing.T) {
 	decider := new(asked)
 	g := start(t, pipe, relay.Config{Decider: decider})
 	long := (&mcbp.Packet{
@@ -256,7 +256,7 @@ func TestAskedFrameSplitEverywhereIsHandedOverWhole(t *testing.T) {
 	assert.Equal(t, long, all[len(all)-1])
 }
 
-func TestManyAskedFramesComeInBoundedBatches(t *testing.T) {
+func TestInterceptedFramesComeInBoundedBatches(t *testing.T) {
 	decider := new(asked)
 	g := start(t, tcp, relay.Config{Decider: decider})
 	one := streamEnd(1, 1)

@@ -28,7 +28,7 @@ func TestInjectWhileIdle(t *testing.T) {
 	}
 }
 
-func TestInjectedBeforeRunComesFirst(t *testing.T) {
+func TestFramesInjectedBeforeRunAreSentFirst(t *testing.T) {
 	near, far := tcp(t)
 	other, otherFar := tcp(t)
 	r := relay.New(relay.Config{Consumer: near, Producer: other})

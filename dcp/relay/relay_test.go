@@ -101,7 +101,7 @@ func TestHugeFrameStreamsThrough(t *testing.T) {
 }
 
 // Frames that need a decision, or are invalid, are found among long ones that the kernel moves unseen.
-func TestLongFramesDoNotHideTheOthers(t *testing.T) {
+func TestLongFramesDoNotHideLaterFrames(t *testing.T) {
 	long.Only(t)
 	table := relay.DefaultTable(relay.Producer)
 	table.Set(mcbp.MagicRequest, mcbp.OpDCPDeletion, relay.ActionDrop)

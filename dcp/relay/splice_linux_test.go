@@ -46,7 +46,7 @@ func oneWay(t *testing.T, quiet time.Duration, change func(*splicer)) (r *Relay,
 }
 
 // The bytes arrive whatever the kernel refuses: splice, large pipes, or peeking ahead.
-func TestKernelThatCannot(t *testing.T) {
+func TestKernelWithoutSpliceSupport(t *testing.T) {
 	long.Only(t)
 	for name, change := range map[string]func(*splicer){
 		"all":        func(*splicer) {},
@@ -100,7 +100,7 @@ func TestAPipeThatIsTooSmallIsNotKept(t *testing.T) {
 	require.Equal(t, before, pipes(t))
 }
 
-func TestTheKernelMovesBytes(t *testing.T) {
+func TestSpliceMovesTheBytes(t *testing.T) {
 	near, far := loopback(t)
 	out, sink := loopback(t)
 	d := newDirection(New(Config{Consumer: out, Producer: near}), Producer)
@@ -207,7 +207,7 @@ func pipes(t *testing.T) (n int) {
 	return n
 }
 
-func TestPipeIsThereUnderLoadAndGivenBackWhenQuiet(t *testing.T) {
+func TestThePipeIsHeldUnderLoadAndReleasedWhenIdle(t *testing.T) {
 	before := pipes(t)
 	_, consumer, producer, ended := oneWay(t, 5*time.Millisecond, func(*splicer) {})
 	frame := longFrame(8<<20, 1)

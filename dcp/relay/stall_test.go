@@ -35,7 +35,7 @@ func TestPeerThatAcceptsNothingIsStalled(t *testing.T) {
 	})
 }
 
-func TestStallIsSixMinutesUnlessSaidOtherwise(t *testing.T) {
+func TestTheStallTimeoutDefaultsToSixMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := start(t, pipe, relay.Config{})
 		since := time.Now()

@@ -66,7 +66,7 @@ func dropAnswers(_ context.Context, _ relay.Side, frames []mcbp.Frame, verdicts 
 	return nil
 }
 
-func TestRecordedConversationsPassAsTheyDid(t *testing.T) {
+func TestRecordedConversationsAreRelayedUnchanged(t *testing.T) {
 	files, err := filepath.Glob("../mcbp/testdata/transcripts/*.txt")
 	require.NoError(t, err)
 	require.NotEmpty(t, files)

@@ -79,7 +79,7 @@ func TestAnAbsentManagerIsUnreachable(t *testing.T) {
 }
 
 // An operator who reads "no manager" would start a second one.
-func TestASocketOfSomebodyElseIsNotAMissingManager(t *testing.T) {
+func TestASocketOfAnotherUserIsNotReportedAsAMissingManager(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.sock")
 	err := &client.UnreachableError{Where: path, Err: &net.OpError{Op: "dial", Net: "unix", Err: os.NewSyscallError("connect", syscall.EACCES)}}
 	me, failed := user.Current()

@@ -112,7 +112,7 @@ func (r *recorder) Fatalf(format string, args ...any) {
 	runtime.Goexit()
 }
 
-func TestMistakesFailTheTest(t *testing.T) {
+func TestMisuseFailsTheTest(t *testing.T) {
 	start := func(t testing.TB) *rebalancetest.Kit { return rebalancetest.Start(t, rebalancetest.Options{Nodes: 1}) }
 	for failure, mistake := range map[string]func(t testing.TB){
 		"must not be negative":       func(t testing.TB) { rebalancetest.Start(t, rebalancetest.Options{Nodes: -1}) },

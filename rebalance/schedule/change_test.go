@@ -10,7 +10,7 @@ import (
 )
 
 // Started a few at a time, the moves have the same order as all at once.
-func TestFewMovesAreTheFirstOfAll(t *testing.T) {
+func TestALimitedRequestReturnsAPrefixOfAllMoves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		moves, limits := randomMoves(t), randomLimits(t)
 		limits.MovesPerCompaction = 0

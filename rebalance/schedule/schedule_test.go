@@ -63,7 +63,7 @@ func randomLimits(t *rapid.T) Limits {
 
 // The schedule starts the same moves in the same order as a direct implementation of the rule, whatever happens in
 // between: backfills, moves and compactions end, moves are cancelled, and limits change.
-func TestScheduleIsTheRule(t *testing.T) {
+func TestScheduleMatchesTheReferenceImplementation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		moves, limits := randomMoves(t), randomLimits(t)
 		s, rule := New(rapid.Permutation(moves).Draw(t, "order"), limits), newRule(moves, limits)

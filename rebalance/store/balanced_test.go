@@ -78,7 +78,7 @@ func (s *interrupted) Get(ctx context.Context, key string) ([]byte, uint64, erro
 	return value, revision, err
 }
 
-func TestABalancedMapThatSomebodyElseKeepsMeanwhileIsNotLost(t *testing.T) {
+func TestAConcurrentlySavedBalancedMapIsNotLost(t *testing.T) {
 	memory := store.NewMemory()
 	defer memory.Close()
 	theirs, err := store.NewBuckets(t.Context(), memory)

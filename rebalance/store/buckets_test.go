@@ -105,7 +105,7 @@ func TestAnyDocumentSurvivesTheStore(t *testing.T) {
 	})
 }
 
-func TestBucketsRefuseDocumentsThatMakeNoSense(t *testing.T) {
+func TestBucketsRefuseInvalidDocuments(t *testing.T) {
 	buckets, memory := openBuckets(t)
 	for want, edit := range map[string]func(*store.BucketDoc){
 		`bucket "": bucket without a name`:                                                               func(d *store.BucketDoc) { d.Name = "" },
@@ -276,7 +276,7 @@ func TestUpdateSeesWhatOthersWrote(t *testing.T) {
 	require.ErrorIs(t, err, refusal)
 }
 
-func TestTargetComesAndGoes(t *testing.T) {
+func TestTheTargetMapIsSetAndCleared(t *testing.T) {
 	buckets, _ := openBuckets(t)
 	created(t, buckets)
 	target := orders().Map

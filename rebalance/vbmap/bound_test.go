@@ -16,7 +16,7 @@ import (
 )
 
 // clusters is how many random clusters are planned and compared with the bound.
-var clusters = flag.Int("clusters", 60, "how many random clusters TestMapsAreNearTheirBound plans")
+var clusters = flag.Int("clusters", 60, "how many random clusters TestMapCostIsNearTheLowerBound plans")
 
 // A lower bound for the number of copies in any map, found without making one. Give every node a price for holding a
 // copy. Then the cheapest chain of each vbucket can be found separately. Whatever the prices are, the cost of these
@@ -157,7 +157,7 @@ func randomCluster(dice *rand.Rand) (p Params, what string) {
 }
 
 // Generated maps need hardly more copies than any map must.
-func TestMapsAreNearTheirBound(t *testing.T) {
+func TestMapCostIsNearTheLowerBound(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	copies, least, far := 0, 0, 0
@@ -179,7 +179,7 @@ func TestMapsAreNearTheirBound(t *testing.T) {
 }
 
 // The bound is useful: where the best map is known, the bound is close to its cost.
-func TestTheBoundIsNearTheBestMap(t *testing.T) {
+func TestTheLowerBoundIsNearTheOptimum(t *testing.T) {
 	best, least := 0, 0
 	for seed := range uint64(60) {
 		dice := rand.New(rand.NewPCG(seed, 2))

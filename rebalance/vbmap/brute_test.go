@@ -94,7 +94,7 @@ func everyChain(nodes []string, copies int) []Chain {
 
 // In tiny clusters, whatever the current map, no balanced map needs fewer copies than the generated one, and hardly any
 // needs fewer changes of actives.
-func TestAsCheapAsTheBestOfAllMaps(t *testing.T) {
+func TestMapCostMatchesExhaustiveSearch(t *testing.T) {
 	long.Only(t)
 	more, cases := 0, 0
 	for _, size := range []struct{ nodes, replicas, vbuckets int }{

@@ -50,7 +50,7 @@ func dumbFlow(vertices int, edges []edge, source, sink int32) (units int, cost i
 	}
 }
 
-func TestFlowIsTheCheapestOfTheLargest(t *testing.T) {
+func TestFlowIsAMinimumCostMaximumFlow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		vertices := rapid.IntRange(2, 8).Draw(t, "vertices")
 		f := newFlow(vertices, 0)

@@ -50,7 +50,7 @@ func TestGeneratedMapsAreValidAndBalanced(t *testing.T) {
 	})
 }
 
-func TestTheOrderOfNodesMeansNothing(t *testing.T) {
+func TestNodeOrderDoesNotMatter(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := drawParams(t)
 		m := generate(t, p)
@@ -60,7 +60,7 @@ func TestTheOrderOfNodesMeansNothing(t *testing.T) {
 	})
 }
 
-func TestSeedsGiveDifferentMapsOfEqualWorth(t *testing.T) {
+func TestSeedsGiveDifferentMapsOfEqualCost(t *testing.T) {
 	p := Params{VBuckets: 64, Replicas: 1, Nodes: named(0, 5)}
 	a := generate(t, p)
 	p.Seed = 1
@@ -173,7 +173,7 @@ func TestReplicasThatStayKeepTheirOrder(t *testing.T) {
 }
 
 // After a failover, a vbucket keeps its new active, unless the node has too many.
-func TestGenerationAfterFailoverOnlyFillsUp(t *testing.T) {
+func TestGenerationAfterFailoverOnlyFillsEmptySlots(t *testing.T) {
 	p := Params{VBuckets: 900, Replicas: 1, Nodes: named(0, 4)}
 	full := generate(t, p)
 	p.Current = Failover(full, "n00")

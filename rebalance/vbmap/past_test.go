@@ -54,7 +54,7 @@ func groupsOf(nodes []Node) map[string]string {
 }
 
 // A node that was failed over and comes back gets its copies and its actives again.
-func TestANodeThatIsAddedBackGetsItsOldPart(t *testing.T) {
+func TestANodeThatIsAddedBackGetsItsOldVBuckets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, before := drawOld(t, 2)
 		failed := rapid.SampledFrom(namesOf(p.Nodes)).Draw(t, "failed")
@@ -91,7 +91,7 @@ func TestANodeThatIsAddedBackAfterARebalanceGetsItsOldCopies(t *testing.T) {
 }
 
 // A node that replaces a failed-over one gets exactly its copies and actives.
-func TestANewNodeTakesTheOldPartOfOneThatIsGone(t *testing.T) {
+func TestANewNodeTakesTheVBucketsOfARemovedOne(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, before := drawOld(t, 2)
 		gone := rapid.IntRange(0, len(p.Nodes)-1).Draw(t, "gone")
@@ -169,7 +169,7 @@ func TestPastMapsThatDoNotFitAreNotUsed(t *testing.T) {
 }
 
 // Given the choice, a copy is built from an old one rather than from nothing.
-func TestWhatIsLeftOfACopyIsWorthSomething(t *testing.T) {
+func TestALeftoverCopyLowersTheCostOfAMove(t *testing.T) {
 	p := Params{VBuckets: 4, Replicas: 0, Nodes: named(0, 2), Current: Map{{"n00"}, {"n00"}, {"n00"}, {"n00"}}}
 	for vb := range p.Current {
 		old := Map{{"n02"}, {"n02"}, {"n02"}, {"n02"}} // a map for three nodes, which does not fit
@@ -276,7 +276,7 @@ func TestNewNodesArePairedAsCheaplyAsCanBe(t *testing.T) {
 
 // A past map is only a hint: whatever has happened to the cluster, it never causes more new copies, nor more changes of
 // actives, except when nodes get one active more or less.
-func TestPastMapsCostNothing(t *testing.T) {
+func TestPastMapsCauseNoExtraMoves(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	for seed := range long.Choose[uint64](15, 60) {

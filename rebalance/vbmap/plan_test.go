@@ -78,7 +78,7 @@ func TestLevelMovesSingleReplicasAndWholeShares(t *testing.T) {
 	assert.Equal(t, 4, whole["c"])
 }
 
-func TestSwapNeedsAsManyNewNodesAsGo(t *testing.T) {
+func TestASwapNeedsEqualNumbersOfAddedAndRemovedNodes(t *testing.T) {
 	current := Map{{"a", "b"}, {"b", "a"}}
 	for _, nodes := range [][]Node{
 		{{Name: "a"}, {Name: "b"}},

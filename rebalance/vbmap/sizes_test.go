@@ -80,7 +80,7 @@ func TestSizesAreEven(t *testing.T) {
 
 // Sizes only decide between otherwise equal maps: they never cost a copy, a change of an active, balance, separation of
 // groups, or a replica node.
-func TestSizesCostNothing(t *testing.T) {
+func TestBalancingBySizeCausesNoExtraMoves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := drawParams(t)
 		if rapid.Bool().Draw(t, "groups") {

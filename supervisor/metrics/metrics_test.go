@@ -127,7 +127,7 @@ shearpin_actor_give_ups_total 1
 `, "shearpin_actor_give_ups_total", "shearpin_actor_restarts_total")
 }
 
-func TestWhatLingersIsShown(t *testing.T) {
+func TestLingeringProcessesAreExported(t *testing.T) {
 	w := start(t, supervisor.Spec{Name: "top", Intensity: 10, Period: time.Hour, Children: []supervisor.ChildSpec{
 		child("a", supervisor.Permanent, "reader"),
 	}})

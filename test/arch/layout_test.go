@@ -16,7 +16,7 @@ import (
 )
 
 // There are few top-level folders, and their number is fixed; new things go into one of them.
-func TestNothingElseAtTheTop(t *testing.T) {
+func TestTopLevelFoldersAreFixed(t *testing.T) {
 	entries, err := os.ReadDir(root)
 	require.NoError(t, err)
 	known := []string{

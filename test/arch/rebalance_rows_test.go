@@ -72,7 +72,7 @@ func TestEveryRowOfMovesAndRepairsHasATest(t *testing.T) {
 }
 
 // Every bug on the list has a test, all tests on it exist, and those that are named after a bug are on it.
-func TestEveryBugThatOthersHadHasATest(t *testing.T) {
+func TestEveryKnownUpstreamBugHasATest(t *testing.T) {
 	list, tests := readDoc(t, "test/arch/testdata/history.txt"), testFunctions(t, ".")
 	for n := 1; n <= 37; n++ {
 		assert.Regexpf(t, fmt.Sprintf(`(?m)^%d \| .* \| Test`, n), list, "no test for bug %d", n)

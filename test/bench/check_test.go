@@ -16,7 +16,7 @@ func TestMain(m *testing.M) {
 
 // A comparison is worthless if one side does less. Every workload checks that the other side saw its work; here it must
 // also leave no process behind.
-func TestEveryWorldDoesTheWork(t *testing.T) {
+func TestEveryBenchmarkSetupRuns(t *testing.T) {
 	for _, work := range workloads {
 		for _, c := range contenders {
 			t.Run(work.name+"/"+c.name, func(t *testing.T) {

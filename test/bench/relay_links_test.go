@@ -204,7 +204,7 @@ func (w *troupe) idleLinks(n int) (memory, goroutines float64) {
 }
 
 // The links really do the work that is measured.
-func TestLinksDoTheWork(t *testing.T) {
+func TestLinkBenchmarksRun(t *testing.T) {
 	t.Run("early end", func(t *testing.T) {
 		w := openTroupe(t, 0, 10, 10)
 		defer w.close()

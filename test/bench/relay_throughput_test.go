@@ -65,7 +65,7 @@ func move(t testing.TB, m mover, keys sides, value, blocks int, check bool) move
 }
 
 // Every mover delivers every byte.
-func TestEveryMoverDoesTheWork(t *testing.T) {
+func TestEveryMoverBenchmarkRuns(t *testing.T) {
 	long.Only(t)
 	for _, m := range ourMovers {
 		for _, value := range []int{64, 256 << 10} {

@@ -17,7 +17,7 @@ import (
 )
 
 // The documentation's examples run with the tests of their packages. What they print may not change, and none may go.
-func TestExamplesPrintWhatTheyDid(t *testing.T) {
+func TestExampleOutputIsUnchanged(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	now := map[string]bool{}

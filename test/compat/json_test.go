@@ -15,7 +15,7 @@ import (
 )
 
 // Programs store plans, reports and events as JSON, and read them with later versions. Nothing in them may get lost.
-func TestJSONThatWasKeptIsRead(t *testing.T) {
+func TestReleasedJSONIsStillRead(t *testing.T) {
 	t.Parallel()
 	for name, into := range map[string]func() any{
 		"Plan":           func() any { return &rebalance.Plan{} },

@@ -41,7 +41,7 @@ var keys = map[string][]string{
 }
 
 // Today's node finds everything that an old one stored, vbucket by vbucket.
-func TestNodesFindWhatWasStored(t *testing.T) {
+func TestNodesOpenDataOfEarlierReleases(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/stored/*.txt")
 	require.NoError(t, err)
@@ -121,7 +121,7 @@ func startStored(t *testing.T, dir, name string) *kvnode.Node {
 
 // A manager continues from its stored state: it knows members, buckets and reports, repairs what was left half-done,
 // and every document is there.
-func TestAManagerFindsWhatWasStored(t *testing.T) {
+func TestAManagerOpensStoresOfEarlierReleases(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	archives, err := filepath.Glob("testdata/stored/*.tar.gz")

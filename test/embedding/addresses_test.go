@@ -69,7 +69,7 @@ func (s *site) connect(m *machine, bucket string) *kv.Client {
 	return engine
 }
 
-func TestANodeMovesAwayFromABlackHole(t *testing.T) {
+func TestANodeMovesAwayFromAnUnresponsiveAddress(t *testing.T) {
 	for _, pause := range long.Choose([]time.Duration{0}, []time.Duration{0, time.Minute}) {
 		t.Run(fmt.Sprint("after ", pause), func(t *testing.T) {
 			withAndWithoutAgents(t, func(t *testing.T, s *site) {

@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-func TestUnmetConditionsAreData(t *testing.T) {
+func TestUnmetConditionsAreStructured(t *testing.T) {
 	onSite(t, false, func(t *testing.T, s *site) {
 		c := s.cluster("a", "b")
 		require.NoError(t, c.Await(s.ctx, rebalance.Healthy, rebalance.Balanced))

@@ -65,7 +65,7 @@ func TestANilArgumentIsAnError(t *testing.T) {
 	})
 }
 
-func TestANilOptionIsNoOption(t *testing.T) {
+func TestANilOptionIsIgnored(t *testing.T) {
 	onSite(t, false, func(t *testing.T, s *site) {
 		c := s.cluster("n0", "n1")
 		assert.NotPanics(t, func() {

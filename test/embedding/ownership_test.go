@@ -69,7 +69,7 @@ func assertNothingShared(t *testing.T, name string, a, b reflect.Value) {
 }
 
 // If two answers share memory, that memory is the cluster's own.
-func TestNoCallHandsOutTheClustersOwnMemory(t *testing.T) {
+func TestResultsShareNoMemoryWithTheCluster(t *testing.T) {
 	long.Only(t)
 	onSite(t, true, func(t *testing.T, s *site) {
 		c := s.cluster("n0", "n1", "n2", "n3")

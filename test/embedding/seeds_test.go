@@ -56,7 +56,7 @@ func TestAClientStaysWithItsBucketWhenASeedJoinsAnotherCluster(t *testing.T) {
 	}
 }
 
-func TestAClientDoesNotTakeSilenceForANewStore(t *testing.T) {
+func TestAClientDoesNotMistakeATimeoutForANewStore(t *testing.T) {
 	onSite(t, false, func(t *testing.T, s *site) {
 		c := s.cluster("a", "b")
 		client := s.client("a", "b")

@@ -94,7 +94,7 @@ func TestAWaitForPersistenceHoldsUpItsConnection(t *testing.T) {
 }
 
 // A dead vbucket does not report its seqnos, but does report its state and what it has.
-func TestADeadVBucketDoesNotTellItsSeqno(t *testing.T) {
+func TestADeadVBucketReportsNoSeqno(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 4)
 	b.become(3, mcbp.VBucketDead)

@@ -198,7 +198,7 @@ func (b *bucket) stream(name, filter string) (status mcbp.Status, next func() st
 
 // Changes of collections have their place among the changes of documents. A stream can be limited to some collections,
 // or to a scope, and ends when these are gone.
-func TestStreamsTellOfCollections(t *testing.T) {
+func TestStreamsCarryCollectionEvents(t *testing.T) {
 	b := createServing(t)
 	client := greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
 	status, everything := b.stream("everything", "")

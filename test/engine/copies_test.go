@@ -15,7 +15,7 @@ import (
 func key(seqno uint64) string { return fmt.Sprintf("k%d", seqno) }
 
 // Within a snapshot, the snapshot's end is higher than what has arrived; this test shows which statistic is which.
-func TestWhatHasArrivedIsNotTheEndOfTheSnapshot(t *testing.T) {
+func TestTheReceivedSeqnoIsNotTheSnapshotEnd(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
 	producer := b.dcp("replication:arrived", kv.Consumer)
@@ -136,7 +136,7 @@ func TestTheRestOfASnapshotBeginsWhereTheSnapshotDid(t *testing.T) {
 
 // A replica reports up to which seqno it has undecided durable writes: after a failover, the survivor with the most of
 // them must become active.
-func TestAReplicaTellsWhatIsPrepared(t *testing.T) {
+func TestAReplicaReportsItsPreparedSeqno(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
 	producer := b.dcp("replication:prepared", kv.Consumer)
@@ -156,7 +156,7 @@ func TestAReplicaTellsWhatIsPrepared(t *testing.T) {
 }
 
 // A replica discards what its active does not have, and asks again from there, or from the beginning.
-func TestAReplicaGivesUpWhatItsActiveLacks(t *testing.T) {
+func TestAReplicaDiscardsChangesThatItsActiveLacks(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
 	before := b.dcp("replication:before", kv.Consumer)

@@ -154,7 +154,7 @@ func TestAConfigOnlyBucketKeepsItsMapAndConnectionsWhenItIsCreated(t *testing.T)
 
 // A map for a bucket that the node does not have creates an empty entry. Until it is deleted it uses one of the node's
 // slots for buckets, about a hundred; creating the bucket takes over the slot.
-func TestABucketOfWhichTheNodeHasOnlyTheMap(t *testing.T) {
+func TestAConfigOnlyBucket(t *testing.T) {
 	on := realEngine(t, "limit on the number of buckets")
 	admin := connect(t, on.endpoint, "")
 	defer func() { _ = admin.Close() }()

@@ -47,7 +47,7 @@ func startOnSmallDisk(t *testing.T) (n *node, fill func() (makeRoom func())) {
 	}
 }
 
-func TestALoadOnAFullDiskIsNeverAdmitted(t *testing.T) {
+func TestABucketLoadedOnAFullDiskIsNeverAdmitted(t *testing.T) {
 	n, fill := startOnSmallDisk(t)
 	b := createConfigured(t, n, "full", bucketConfig("full", 16, "persistent"))
 	b.serve()

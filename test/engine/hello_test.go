@@ -69,7 +69,7 @@ func TestARefusalBeforeHelloEndsTheConnection(t *testing.T) {
 }
 
 // A node has the features that it grants in HELLO: the capabilities in the published map are derived from them.
-func TestANodeHasWhatItGrantsInHello(t *testing.T) {
+func TestANodeSupportsTheFeaturesThatItGrants(t *testing.T) {
 	b := createBucket(t)
 	commands := map[mcbp.Feature][]mcbp.Opcode{
 		mcbp.FeatureCollections:       {mcbp.OpGetCollectionID},
@@ -98,7 +98,7 @@ const (
 )
 
 // Clients with collections get the vbucket's seqno. Others get that of the default collection.
-func TestSeqnosAreThoseOfTheDefaultCollectionForWhoKnowsNoOther(t *testing.T) {
+func TestLegacyClientsGetTheSeqnosOfTheDefaultCollection(t *testing.T) {
 	b := createServing(t)
 	b.fill(3, 5)
 	require.NoError(t, b.SetManifest(t.Context(), manifest(2, "orders:8")))

@@ -313,7 +313,7 @@ func TestDocumentsExpireBeforeAdmission(t *testing.T) {
 }
 
 // The uuid of CREATE_BUCKET belongs to one load. It isn't stored, and needn't be the one in the bucket's map.
-func TestEachLoadHasTheUUIDOfItsCreation(t *testing.T) {
+func TestEachIncarnationHasTheUUIDItWasCreatedWith(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 1)
 	assert.Empty(t, b.stat("uuid", "uuid"))

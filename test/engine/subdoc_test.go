@@ -101,7 +101,7 @@ func multi(op mcbp.Opcode, key string, flags mcbp.SubdocFlags, list ...part) *mc
 }
 
 // Commands for several parts, documents of all states, and extended attributes.
-func TestPartsOfDocuments(t *testing.T) {
+func TestSubdocOperations(t *testing.T) {
 	_, p := newParts(t)
 	datadriven.RunTest(t, "testdata/subdoc.txt", func(t *testing.T, d *datadriven.TestData) string {
 		key, value := d.CmdArgs[0].Key, strings.TrimSuffix(d.Input, "\n")
@@ -174,7 +174,7 @@ func outcomes(f mcbp.Frame, lines []string) string {
 }
 
 // The same table checks the package that knows paths. Here, every line is a request of its own.
-func TestPathsInDocuments(t *testing.T) {
+func TestSubdocPaths(t *testing.T) {
 	_, p := newParts(t)
 	datadriven.RunTest(t, "../../dcp/kvnode/internal/subdoc/testdata/paths.txt", func(t *testing.T, d *datadriven.TestData) string {
 		doc, commands, _ := strings.Cut(d.Input, "\n")
@@ -212,7 +212,7 @@ func (p *parts) single(one part) string {
 }
 
 // A macro stands for what a change gets only when it is accepted: its CAS, with the lowest byte first, and its seqno.
-func TestMacrosStandForTheChangeItself(t *testing.T) {
+func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
 	_, p := newParts(t)
 	const macro = mcbp.SubdocXattr | mcbp.SubdocExpandMacros
 	request := multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
@@ -239,7 +239,7 @@ func TestMacrosStandForTheChangeItself(t *testing.T) {
 }
 
 // A change of parts sets the expiry anew, unless the request asks to leave it alone.
-func TestAChangeOfPartsSetsTheExpiry(t *testing.T) {
+func TestASubdocMutationSetsTheExpiry(t *testing.T) {
 	_, p := newParts(t)
 	const far = 0xf0000000
 	expiry := func() string {
@@ -266,7 +266,7 @@ func TestAChangeOfPartsSetsTheExpiry(t *testing.T) {
 }
 
 // Parts can be read from a replica, which the active refuses to be.
-func TestPartsAreReadFromAReplica(t *testing.T) {
+func TestSubdocLookupsOnAReplica(t *testing.T) {
 	b, p := newParts(t)
 	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
 	ask := func(flags mcbp.SubdocFlags) mcbp.Status {
@@ -323,7 +323,7 @@ func TestExtendedAttributesTravelInFrontOfTheBody(t *testing.T) {
 }
 
 // Changes without a CAS start over from the new version if another change came first.
-func TestNoChangeOfAPartIsLost(t *testing.T) {
+func TestNoSubdocMutationIsLost(t *testing.T) {
 	const clients, changes = 4, 25
 	b, p := newParts(t)
 	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", "{}", make([]byte, 8)...).Status())
@@ -365,7 +365,7 @@ func TestExtendedAttributesHaveLimits(t *testing.T) {
 }
 
 // Parts of a locked document can be read by all, but changed only with the lock's CAS. 7.6 refuses to read them too.
-func TestPartsOfALockedDocument(t *testing.T) {
+func TestSubdocOperationsOnALockedDocument(t *testing.T) {
 	b, p := newParts(t)
 	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
 	locked := p.do(mcbp.OpGetLocked, "k", "", 0, 0, 0, 30)

@@ -11,7 +11,7 @@ import (
 
 // After a restart there are no buckets. The same CREATE_BUCKET brings one back, with its vbuckets in their old states,
 // even active ones, and stores are refused until traffic is enabled.
-func TestARestartedNodeBringsItsActivesBackAndStoresNothing(t *testing.T) {
+func TestARestartedNodeReloadsItsActivesAndRefusesWrites(t *testing.T) {
 	b := createBucket(t)
 	b.node.mustBeOurs(t)
 	b.become(7, mcbp.VBucketReplica) // it is stored with vb 3, and before its documents
@@ -68,7 +68,7 @@ func TestDurableWritesCommitWhileTrafficIsDisabled(t *testing.T) {
 }
 
 // A node sends clients away from a dead copy only if it lets them in. Else it asks them to try again, for ever.
-func TestADeadCopySendsClientsAwayOnceTheyAreLetIn(t *testing.T) {
+func TestADeadCopyRedirectsClientsOnceTheyAreAdmitted(t *testing.T) {
 	b := createServing(t)
 	require.NoError(t, b.DisableTraffic(t.Context()))
 	b.become(3, mcbp.VBucketDead)

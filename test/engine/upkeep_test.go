@@ -13,7 +13,7 @@ import (
 )
 
 // Files grow with every write until the node is told to compact them.
-func TestAFileShrinksOnlyWhenToldTo(t *testing.T) {
+func TestAFileShrinksOnlyOnCompaction(t *testing.T) {
 	b := createServing(t)
 	for range 10 {
 		b.fill(3, 30)
@@ -30,7 +30,7 @@ func TestAFileShrinksOnlyWhenToldTo(t *testing.T) {
 }
 
 // Tombstones stay until a compaction is told up to when to purge them. The last change of all is kept.
-func TestDeletionsAreForgottenWhenToldTo(t *testing.T) {
+func TestTombstonesArePurgedOnRequest(t *testing.T) {
 	b := createOn(t, realEngine(t, "compaction: it remembers all deletions"))
 	b.serve()
 	b.fill(3, 12)
@@ -53,7 +53,7 @@ func (b *bucket) file(vb uint16) kv.FileSize {
 }
 
 // A published map comes back unchanged on connections that have selected the bucket.
-func TestAPublishedMapComesBack(t *testing.T) {
+func TestAPublishedMapCanBeReadBack(t *testing.T) {
 	b := createBucket(t)
 	config := b.publish(100 << 10)
 	got, err := b.ClusterConfig(t.Context())

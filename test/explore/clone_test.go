@@ -13,7 +13,7 @@ import (
 )
 
 // To follow every branch, a world is copied before each step, including its machines. They have no method for that:
-// reflection copies all their fields, so that new fields are copied too. TestACopyIsAWorldOfItsOwn checks it.
+// reflection copies all their fields, so that new fields are copied too. TestAClonedWorldIsIndependent checks it.
 
 // shared are types that copies share: they are never modified, or are compared by address.
 var shared = map[reflect.Type]bool{

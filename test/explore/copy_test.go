@@ -11,7 +11,7 @@ import (
 )
 
 // A search works on copies of worlds: what happens in one must not affect another, and both must have the same future.
-func TestACopyIsAWorldOfItsOwn(t *testing.T) {
+func TestAClonedWorldIsIndependent(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	for _, cfg := range append(small[:len(small):len(small)], wild) {
@@ -38,7 +38,7 @@ func TestACopyIsAWorldOfItsOwn(t *testing.T) {
 	}
 }
 
-func TestDeepCopyFollowsWhatPointsBack(t *testing.T) {
+func TestDeepCopyHandlesCycles(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	type ring struct {

@@ -72,7 +72,7 @@ func misread(t *testing.T, by misreading, asks string) *search {
 }
 
 // TestExploration finds nothing there when ends are read as they are.
-func TestMisreadEndsAreFound(t *testing.T) {
+func TestMisreadStreamEndsAreDetected(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
 	for _, tt := range []struct {

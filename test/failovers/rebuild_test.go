@@ -177,7 +177,7 @@ func (w *unevenBuckets) cutLinks(cut bool) {
 }
 
 // The operator only learns of a diverged copy when the rebalance is refused.
-func TestOneDivergedCopyDoesNotCostTheOthers(t *testing.T) {
+func TestOneDivergedCopyDoesNotDiscardTheOthers(t *testing.T) {
 	withUnevenBuckets(t, func(t *testing.T, w *unevenBuckets) {
 		vb := w.activeOn("n3")
 		w.cutLinks(true)

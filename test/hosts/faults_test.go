@@ -20,7 +20,7 @@ import (
 )
 
 // The steps share one cluster, and each ends with durable writes and a check of all earlier ones.
-func TestTheTutorialsClusterThroughFaults(t *testing.T) {
+func TestTheTutorialClusterSurvivesFaults(t *testing.T) {
 	c := followTutorial(t)
 	for _, step := range []struct {
 		name       string

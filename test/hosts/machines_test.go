@@ -64,7 +64,7 @@ func (c *busy) loseAll() {
 	c.requireThreeManagers("10.0.0.1", "10.0.0.4", "10.0.0.5")
 }
 
-func TestAllFirstMachinesAreLostAndReplaced(t *testing.T) {
+func TestAllOriginalMachinesAreLostAndReplaced(t *testing.T) {
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
 	c.loseAll()
 	c.then("a lost machine returns", func() {

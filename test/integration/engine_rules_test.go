@@ -55,7 +55,7 @@ func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 
 // If connections are closed as soon as they are open, that need not be somebody using their name: a restarting node
 // does it too. The engine knows who has the name.
-func TestConnectionsThatNobodyFightsForComeBackAtOnce(t *testing.T) {
+func TestUncontestedConnectionsReconnectAtOnce(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(1))

@@ -26,7 +26,7 @@ func lines(flight []dcp.FlightEvent, vb uint16) []string {
 	return all
 }
 
-func TestACrashReportHasTheFlight(t *testing.T) {
+func TestACrashReportIncludesTheFlightRecorder(t *testing.T) {
 	p := newPair(t, fault.EarlyStreamEnd, dcp.Limits{})
 	require.NoError(t, p.apply(0))
 	p.plan.Arm()
@@ -56,7 +56,7 @@ func TestACrashReportHasTheFlight(t *testing.T) {
 }
 
 // Whichever socket was lost, the report says what happened before.
-func TestALostSocketHasTheFlight(t *testing.T) {
+func TestASocketErrorIncludesTheFlightRecorder(t *testing.T) {
 	for _, kind := range []fault.Kind{fault.DropConsumer, fault.DropProducer} {
 		t.Run(kind.String(), func(t *testing.T) {
 			p := newPair(t, kind, dcp.Limits{})
@@ -71,7 +71,7 @@ func TestALostSocketHasTheFlight(t *testing.T) {
 	}
 }
 
-func TestTheFlightIsBounded(t *testing.T) {
+func TestTheFlightRecorderIsBounded(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, fault.NoAddResponse, dcp.Limits{Add: 200 * time.Millisecond, Flight: 5})
 	require.NoError(t, p.apply(0, 1, 2))
@@ -82,7 +82,7 @@ func TestTheFlightIsBounded(t *testing.T) {
 	assert.Equal(t, "crashed", crash.Flight[4].To)
 }
 
-func TestTheFlightOfALinkThatLives(t *testing.T) {
+func TestTheFlightRecorderOfARunningReplication(t *testing.T) {
 	p := newPair(t, healthy, dcp.Limits{})
 	_, err := p.manager.Flight(p.ctx, producer, 0)
 	require.ErrorIs(t, err, dcp.ErrNoReplication)

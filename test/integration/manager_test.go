@@ -86,7 +86,7 @@ func silentPeer(t *testing.T) string {
 }
 
 // Peers that accept connections and stay silent only hold up those who wait for them.
-func TestStatusAnswersAndOthersGoOnWhilePeersHang(t *testing.T) {
+func TestHangingPeersBlockNeitherStatusNorOtherReplications(t *testing.T) {
 	const peers = 8
 	hung := map[string]string{}
 	changes := map[uint16]string{}
@@ -291,7 +291,7 @@ func TestSeveralConnections(t *testing.T) {
 }
 
 // A vbucket that is named by a crash is restored last, alone, and after a pause.
-func TestASuspectIsKeptApart(t *testing.T) {
+func TestASuspectStreamIsIsolated(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, fault.EarlyStreamEnd, dcp.Limits{})
 	require.NoError(t, p.apply(0, 1, 2))
@@ -349,7 +349,7 @@ func TestAWantedStreamThatALeftOverConnectionHolds(t *testing.T) {
 }
 
 // Anything read from a node shows that its engine is alive.
-func TestWhatWasHeardOfEachNode(t *testing.T) {
+func TestStatusReportsWhenEachNodeLastSentData(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	assert.Empty(t, p.status().Heard)
@@ -380,7 +380,7 @@ func TestWhatWasHeardOfEachNode(t *testing.T) {
 	p.eventually("without a link nobody listens", func() bool { return len(p.status().Heard) == 0 })
 }
 
-func TestChangedEndpointsApplyAtAQuietPoint(t *testing.T) {
+func TestChangedEndpointsApplyWhenIdle(t *testing.T) {
 	var generation atomic.Int64
 	var mu sync.Mutex
 	dialled := map[int64]int{}

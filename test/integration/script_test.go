@@ -29,7 +29,7 @@ func at(role fault.Role, way fault.Direction, op mcbp.Opcode) fault.Match {
 
 // If the connection breaks while a stream is being set up, the caller gets the cause at once, as an error of its own
 // type. All limits are at their defaults of half a minute and more, which the test could not wait for.
-func TestABrokenSetUpIsAnErrorAtOnce(t *testing.T) {
+func TestABrokenStreamSetupFailsAtOnce(t *testing.T) {
 	long.Only(t)
 	answer := at(fault.Producer, fault.Sent, mcbp.OpDCPStreamReq)
 	added := at(fault.Consumer, fault.Sent, mcbp.OpDCPAddStream)
@@ -94,7 +94,7 @@ func TestABrokenSetUpIsAnErrorAtOnce(t *testing.T) {
 }
 
 // Silence is noticed by a timeout, and the error says what was awaited.
-func TestASilentSetUpIsAnErrorInTime(t *testing.T) {
+func TestAnUnansweredStreamSetupTimesOut(t *testing.T) {
 	long.Only(t)
 	ask := at(fault.Consumer, fault.Received, mcbp.OpDCPAddStream)
 	for _, c := range []struct {
@@ -138,7 +138,7 @@ func (l shallow) Accept() (net.Conn, error) {
 }
 
 // If a consumer stops reading in the middle of a stream, the bytes that wait for it are noticed.
-func TestAConsumerThatStopsReadingIsFoundOut(t *testing.T) {
+func TestAConsumerThatStopsReadingIsDetected(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{Stall: 300 * time.Millisecond}, func(p *pair) {
 		p.listen = func() net.Listener {
@@ -162,7 +162,7 @@ func TestAConsumerThatStopsReadingIsFoundOut(t *testing.T) {
 }
 
 // Delays and harmless repetitions are nobody's error.
-func TestASlowOrStrangePeerIsBorneWith(t *testing.T) {
+func TestASlowOrUnusualPeerIsTolerated(t *testing.T) {
 	long.Only(t)
 	for name, r := range map[string]fault.Rule{
 		"a trickle": {Match: fault.Match{Role: fault.Producer, Direction: fault.Sent}, Times: 20, Do: fault.Trickle{Bytes: 3}},

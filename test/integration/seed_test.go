@@ -101,7 +101,7 @@ func TestAnAnswerWithAnUnknownOpaqueCrashesTheConnection(t *testing.T) {
 	})
 }
 
-func TestAnAddErrorIsOrdinary(t *testing.T) {
+func TestAnAddStreamErrorCausesNoCrash(t *testing.T) {
 	p := newPair(t, fault.AddError, dcp.Limits{})
 	p.plan.Arm()
 	err := p.apply(10, 11, 12)

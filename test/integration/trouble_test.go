@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-func TestAPeerThatIsDownIsAnErrorInTimeAndStatusAnswersMeanwhile(t *testing.T) {
+func TestAnUnreachablePeerTimesOutWithoutBlockingStatus(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{Join: 300 * time.Millisecond})
 	require.NoError(t, p.nodes[producer].Close())
@@ -30,7 +30,7 @@ func TestAPeerThatIsDownIsAnErrorInTimeAndStatusAnswersMeanwhile(t *testing.T) {
 	require.ErrorContains(t, err, "not connected")
 }
 
-func TestAnEndThatNobodyAskedForIsPublishedAndTheStreamRestored(t *testing.T) {
+func TestAnUnexpectedStreamEndIsPublishedAndTheStreamRestored(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(7))
@@ -102,7 +102,7 @@ func TestATakeoverThatFailedIsFencedBeforeTheNextEpoch(t *testing.T) {
 }
 
 // A new epoch overtakes an add that is never answered. Bystanders of the rebuilt connection keep replicating.
-func TestANewEpochOvertakesAnAddThatIsNeverAnswered(t *testing.T) {
+func TestANewEpochSupersedesAnUnansweredAddStream(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, fault.NoAddResponse, dcp.Limits{Grace: 200 * time.Millisecond})
 	require.NoError(t, p.apply(7, 8))
@@ -117,7 +117,7 @@ func TestANewEpochOvertakesAnAddThatIsNeverAnswered(t *testing.T) {
 	p.requireReplicated(7)
 }
 
-func TestARefusedTakeoverLeavesTheTruthBehind(t *testing.T) {
+func TestStreamStateIsAccurateAfterARefusedTakeover(t *testing.T) {
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(5))
 	p.setState(consumer, 5, mcbp.VBucketActive)

@@ -16,7 +16,7 @@ import (
 
 // Nobody reads from a socket while it waits for the other end of its link, so a kick is only noticed when they are
 // joined. Until then every caller still gets an answer, and afterwards the link comes back by itself.
-func TestAKickOfASocketThatWaitsForTheOtherLetsNobodyWait(t *testing.T) {
+func TestLosingOneSocketWhileTheOtherConnectsBlocksNoCaller(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{Join: 100 * time.Millisecond})
 	p.dialBy(producer, func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("down") })

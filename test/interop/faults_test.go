@@ -119,7 +119,7 @@ func TestANodeHasOlderFiles(t *testing.T) {
 
 // Clients that have not heard of a failover keep writing to a node when it comes back. It accepts nothing that is lost
 // later, and can be added back as it is.
-func TestAFailedOverNodeMeetsClientsOfThePast(t *testing.T) {
+func TestAFailedOverNodeGetsClientsWithStaleMaps(t *testing.T) {
 	s := newSite(t)
 	s.idle()
 	s.complete(firstThree)

@@ -179,7 +179,7 @@ func remaining(p *memd.Packet) memd.Packet {
 }
 
 // Both codecs encode the same packet to the same bytes, and decode them to the same fields.
-func TestPacketsAreTheSameForBoth(t *testing.T) {
+func TestBothCodecsEncodeTheSamePackets(t *testing.T) {
 	r := random(t)
 	for i := range packets {
 		ours, theirs := packet(r)
@@ -230,7 +230,7 @@ func TestAStreamIsCutIntoTheSameFrames(t *testing.T) {
 }
 
 // memd can read the units that engines report, but cannot write them.
-func TestUnitsInResponses(t *testing.T) {
+func TestReadAndWriteUnitsInResponses(t *testing.T) {
 	framing := mcbp.FrameInfo{ID: mcbp.FrameInfoReadUnits, Data: []byte{1, 2}}.Append(nil)
 	framing = mcbp.FrameInfo{ID: mcbp.FrameInfoWriteUnits, Data: []byte{3, 4}}.Append(framing)
 	framing = mcbp.FrameInfo{ID: mcbp.FrameInfoThrottleDuration, Data: []byte{5, 6}}.Append(framing)
@@ -320,7 +320,7 @@ func TestKeysWithCollections(t *testing.T) {
 
 // Where the two differ on purpose, we are stricter: reserved values are neither sent nor accepted, and nothing is
 // truncated silently.
-func TestWhereWeDiffer(t *testing.T) {
+func TestKnownDifferencesBetweenTheCodecs(t *testing.T) {
 	written := func(p *memd.Packet) mcbp.Frame {
 		t.Helper()
 		p.Magic, p.Command = memd.CmdMagicReq, memd.CmdSet

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestTheSDKLooksUpPartsOfDocuments(t *testing.T) {
+func TestTheSDKRunsSubdocLookups(t *testing.T) {
 	c := newWorld(t).sdk()
 	require.NoError(t, c.set("k", `{"a":{"b":[1,"x",null]},"c":true}`))
 	_, err := c.collection.MutateIn("k", []gocb.MutateInSpec{gocb.UpsertSpec("owner.name", "n", &gocb.UpsertSpecOptions{CreatePath: true, IsXattr: true})}, nil)
@@ -44,7 +44,7 @@ func TestTheSDKLooksUpPartsOfDocuments(t *testing.T) {
 	assert.ErrorIs(t, err, gocb.ErrDocumentNotFound)
 }
 
-func TestTheSDKChangesPartsOfDocuments(t *testing.T) {
+func TestTheSDKRunsSubdocMutations(t *testing.T) {
 	c := newWorld(t).sdk()
 	const doc = `{"a":1,"l":[1,2]}`
 	for _, one := range []struct {
@@ -87,7 +87,7 @@ func TestTheSDKChangesPartsOfDocuments(t *testing.T) {
 	}
 }
 
-func TestTheSDKChangesPartsOnConditions(t *testing.T) {
+func TestTheSDKRunsConditionalSubdocMutations(t *testing.T) {
 	c := newWorld(t).sdk()
 	change := func(key string, o gocb.MutateInOptions, specs ...gocb.MutateInSpec) (*gocb.MutateInResult, error) {
 		return c.collection.MutateIn(key, specs, &o)
@@ -118,7 +118,7 @@ func TestTheSDKChangesPartsOnConditions(t *testing.T) {
 	assert.NotZero(t, got.ExpiryTime())
 }
 
-func TestTheSDKReadsPartsFromReplicas(t *testing.T) {
+func TestTheSDKRunsSubdocLookupsOnReplicas(t *testing.T) {
 	c := newWorld(t).sdk()
 	_, err := c.collection.Upsert("k", json.RawMessage(`{"a":5}`), &gocb.UpsertOptions{ReplicateTo: 1})
 	require.NoError(t, err)

@@ -320,7 +320,7 @@ func TestTwoFaultsInARow(t *testing.T) {
 }
 
 // One of two copies is frozen, and the other is killed and comes back with less. Then only the frozen one has everything.
-func TestTheCopyThatAnswersHasForgottenWrites(t *testing.T) {
+func TestTheOnlyReachableCopyHasLostWrites(t *testing.T) {
 	restarted := trouble{"restart", killed.prepare, func(n *exposed) { n.die(); n.live() }, nil}
 	s, nodes := newExposedSite(t, 1)
 	s.strike(nodes, struck{nodes[1], frozen}, struck{nodes[0], restarted}).require(t)

@@ -141,7 +141,7 @@ func TestEnginesOfTwoVersionsAreMixedAndUpgraded(t *testing.T) {
 }
 
 // 7.6 can't read the files of 8.0, so the manual's way back is to replace the node with an empty one.
-func TestOfTwoVersionsTheOlderOneOnlyReturnsOnAnEmptyDisk(t *testing.T) {
+func TestADowngradeNeedsAnEmptyDisk(t *testing.T) {
 	h := startMixedHosts(t, *engine, *olderEngine)
 	h.underLoad("the older engine starts on the newer one's files", func() {
 		h.replaceEngine(2, *olderEngine)

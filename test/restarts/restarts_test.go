@@ -60,7 +60,7 @@ func (c *cluster) requireSaved(node string, changes int) {
 	require.Equal(c.t, []any{node, changes}, []any{saved[0].Node, saved[0].Changes})
 }
 
-func TestDeletesOnACrashedActiveCostNoDurableWrite(t *testing.T) {
+func TestDeletesOnACrashedActiveLoseNoDurableWrite(t *testing.T) {
 	for replicas := 1; replicas <= long.Choose(1, 3); replicas++ {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
 			inCluster(t, replicas, func(_ *testing.T, c *cluster) {
@@ -93,7 +93,7 @@ func TestAVBucketIsHeldUntilTheChangesOfItsCrashedActiveCanBeSaved(t *testing.T)
 }
 
 // The files are from a clean stop, so the deletes take the active past its replica on the same branch.
-func TestDeletesOnOlderFilesCostNoWrite(t *testing.T) {
+func TestDeletesOnOlderFilesLoseNoWrite(t *testing.T) {
 	long.Only(t)
 	inCluster(t, 1, func(_ *testing.T, c *cluster) {
 		active := c.chain().Active()

@@ -273,7 +273,7 @@ func startDemo(t *testing.T, fault string) (demo *exec.Cmd, until func(pattern s
 	}
 }
 
-func TestThePageTellsOfAnAutomaticFailover(t *testing.T) {
+func TestThePageReportsAnAutomaticFailover(t *testing.T) {
 	demo, until := startDemo(t, "kill-node")
 	p := open(t, until(`http://\S+`))
 	until("The cluster stays")

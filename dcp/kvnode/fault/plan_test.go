@@ -31,7 +31,7 @@ func TestKindsHaveNames(t *testing.T) {
 	assert.Panics(t, func() { New(Options{Kind: 9}) })
 }
 
-func TestTheMadeUpOpaqueIsOneThatNobodyUsed(t *testing.T) {
+func TestAForgedOpaqueIsUnused(t *testing.T) {
 	p := New(Options{Kind: UnknownOpaque, VB: AnyVBucket})
 	require.Equal(t, mcbp.Opaque{0xff, 0x7e, 0x7e, 0xff}, p.makeUp())
 

@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-func TestRulesThatCannotBeFollowed(t *testing.T) {
+func TestInvalidRulesAreRefused(t *testing.T) {
 	s := NewScript(1)
 	where := func(mcbp.Frame) bool { return true }
 	for field, r := range map[string]Rule{
@@ -66,7 +66,7 @@ func TestRulesThatCannotBeFollowed(t *testing.T) {
 	assert.Empty(t, s.rules.Load().faults)
 }
 
-func TestARuleIsGivenBackAsItWasAdded(t *testing.T) {
+func TestARuleRoundTrips(t *testing.T) {
 	r := Rule{Name: "mine", Match: Match{Node: "n0", Opcodes: []mcbp.Opcode{mcbp.OpSet}}, Do: NoAnswer{}}
 	f, err := NewScript(1).Add(r)
 	require.NoError(t, err)
@@ -74,7 +74,7 @@ func TestARuleIsGivenBackAsItWasAdded(t *testing.T) {
 }
 
 // An empty list matches nothing, in every field.
-func TestEmptyListsFitNothing(t *testing.T) {
+func TestEmptyListsMatchNothing(t *testing.T) {
 	answer := (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpSet}).Frame()
 	s := &sight{way: Sent, frame: answer, vb: 7}
 	assert.True(t, (&Match{}).fitsFrame(s, false))
@@ -107,7 +107,7 @@ func TestPatterns(t *testing.T) {
 }
 
 // A rule that cannot strike any more, or that is for other connections, costs a connection nothing.
-func TestTablesForgetRulesThatAreSpent(t *testing.T) {
+func TestExhaustedRulesAreRemoved(t *testing.T) {
 	s := NewScript(1)
 	f, err := s.Add(Rule{Match: Match{Connection: "x", Direction: Sent, Opcodes: []mcbp.Opcode{mcbp.OpDCPMutation}}, Times: 1, Do: Drop{}})
 	require.NoError(t, err)
@@ -123,7 +123,7 @@ func TestTablesForgetRulesThatAreSpent(t *testing.T) {
 	assert.Equal(t, [2]bool{true, true}, newTable(s.rules.Load(), mine).idle)
 }
 
-func TestHoldsAreForgottenWhenAllHasPassed(t *testing.T) {
+func TestHoldsAreRemovedOnceReleased(t *testing.T) {
 	s := NewScript(1)
 	f, err := s.Add(Rule{Match: Match{Opcodes: []mcbp.Opcode{1}}, Times: 1, Do: Hold{Until: Match{Opcodes: []mcbp.Opcode{2}}}})
 	require.NoError(t, err)
@@ -134,7 +134,7 @@ func TestHoldsAreForgottenWhenAllHasPassed(t *testing.T) {
 	assert.Empty(t, s.rules.Load().faults)
 }
 
-func TestStrikesOfLongAgoAreForgotten(t *testing.T) {
+func TestOldStrikesAreDiscarded(t *testing.T) {
 	s := NewScript(1)
 	f, err := s.Add(Rule{Do: Drop{}})
 	require.NoError(t, err)
@@ -169,7 +169,7 @@ func TestRequestsWithoutAnswersAreForgotten(t *testing.T) {
 }
 
 // A client may use the same opaque for all its requests, one after the other.
-func TestRequestsUnderOneOpaqueAreKnownForEver(t *testing.T) {
+func TestRequestsThatShareAnOpaqueStayTracked(t *testing.T) {
 	m := newMemory()
 	request := (&mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 7}).Frame()
 	answer := (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpSet}).Frame()
@@ -181,7 +181,7 @@ func TestRequestsUnderOneOpaqueAreKnownForEver(t *testing.T) {
 	}
 }
 
-func TestStrikesAndActionsCanBeRead(t *testing.T) {
+func TestStrikesAndActionsHaveReadableStrings(t *testing.T) {
 	at := Strike{
 		Seq: 3, Action: Drop{}, Node: "n0", Connection: "link", Peer: "127.0.0.1:9", Role: Consumer, Direction: Received,
 		Opcode: mcbp.OpDCPAddStream, VBucket: 7,
@@ -199,7 +199,7 @@ func TestStrikesAndActionsCanBeRead(t *testing.T) {
 }
 
 // A name that the node would refuse is ignored.
-func TestOverlongNamesAreNotLearnt(t *testing.T) {
+func TestOverlongNamesAreNotRecorded(t *testing.T) {
 	who := &tap{}
 	who.who.Store(&identity{role: Client})
 	for _, op := range []mcbp.Opcode{mcbp.OpHello, mcbp.OpSelectBucket} {

@@ -90,7 +90,7 @@ func (s *started) result(t *testing.T) demo.Result {
 	return r
 }
 
-func TestHoldLetsAnyClientCheckEveryAcknowledgedWrite(t *testing.T) {
+func TestTheHoldFlagLetsClientsCheckAcknowledgedWrites(t *testing.T) {
 	long.Only(t)
 	s := start(`"nodes":[`, "demo", "--json", "--hold", "--vbuckets", "8", "--docs", "200", "--nodes", "2")
 	s.reached(t)

@@ -62,7 +62,7 @@ func ended(outcome rebalance.Outcome) client.Update {
 	return client.Update{Report: &rebalance.Report{ID: "abc", Outcome: outcome, Cause: []string{}}}
 }
 
-func TestTheExitStatusIsThatOfTheOutcome(t *testing.T) {
+func TestTheExitStatusReflectsTheOutcome(t *testing.T) {
 	for outcome, want := range map[rebalance.Outcome]int{
 		rebalance.Complete: exitComplete, rebalance.Failed: exitFailed, rebalance.Stopped: exitStopped,
 		rebalance.Interrupted: exitFailed, rebalance.Partial: exitFailed,

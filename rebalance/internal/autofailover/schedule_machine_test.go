@@ -41,7 +41,7 @@ func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
 	assert.Empty(t, s.failed.copies)
 }
 
-func TestARebuildGoesOnBesideDivergedCopies(t *testing.T) {
+func TestARebuildContinuesDespiteDivergedCopies(t *testing.T) {
 	diverged := &cluster.DivergedCopies{Bucket: "a", Copies: cluster.Divergence{{VB: 3, Node: "n0"}, {VB: 5, Node: "n1"}}}
 	var s schedule
 	assert.True(t, s.ended(&cluster.Report{Who: automaticOrigin, Outcome: cluster.Failed, Err: diverged}, 1))

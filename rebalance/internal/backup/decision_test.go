@@ -55,7 +55,7 @@ func TestTheNextBackupIsPlannedFromItsBase(t *testing.T) {
 	}
 }
 
-func TestFinalVersionsOfALargeVBucketNeedTwoReadings(t *testing.T) {
+func TestALargeVBucketNeedsTwoPassesToFindFinalVersions(t *testing.T) {
 	const changes, keys = 30_000, 20_000
 	temporary := t.TempDir()
 	t.Setenv("TMPDIR", temporary)
@@ -152,7 +152,7 @@ func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	assert.ErrorAs(t, err, new(permanent))
 }
 
-func TestAReceiptNeedsTheSameHistoryOnDisk(t *testing.T) {
+func TestARestoredWriteIsConfirmedOnlyIfItsHistoryIsPersisted(t *testing.T) {
 	observation := func(uuid, persisted, high uint64) mcbp.Frame {
 		value := make([]byte, 3)
 		for _, word := range []uint64{uuid, persisted, high} {

@@ -137,7 +137,7 @@ func TestADamagedFullBackupDoesNotCountAsKept(t *testing.T) {
 	})
 }
 
-func TestNoIncrementBuildsOnAFlippedBit(t *testing.T) {
+func TestNoIncrementalBackupBuildsOnACorruptOne(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.put(0, 30, 16)
 		w.create(backup.Schedule{})

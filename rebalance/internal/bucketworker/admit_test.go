@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-func TestCommandsOnlyReachTheLoadThatTheyRelyOn(t *testing.T) {
+func TestCommandsOnlyReachTheExpectedIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, ctx := watchNode(t), t.Context()
 		w.worker.Limits.Query = w.worker.Limits.State
@@ -50,7 +50,7 @@ func TestCommandsOnlyReachTheLoadThatTheyRelyOn(t *testing.T) {
 	})
 }
 
-func TestWithoutALoadIDClientsAreOnlyAdmittedOverTheConnectionThatReadTheCopies(t *testing.T) {
+func TestWithoutAnIncarnationIDAdmissionNeedsTheConnectionThatReadTheCopies(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, ctx := watchNode(t), t.Context()
 		w.worker.Limits.Query = w.worker.Limits.State

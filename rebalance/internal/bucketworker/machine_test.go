@@ -89,7 +89,7 @@ func TestPrepareResetsTheNodeOnlyAfterTheGraceAndOnlyIfSomethingRuns(t *testing.
 	assert.Empty(t, m.graceOver(6))
 }
 
-func TestPrepareIsOvertakenByAHigherEpoch(t *testing.T) {
+func TestPrepareIsSupersededByAHigherEpoch(t *testing.T) {
 	m := preparedWorker(t, 5)
 	m.prepare(1, 6)
 	assert.Equal(t, []effect{stale(1, 6, 7), settleReplications{7}, armGrace{7}}, m.prepare(2, 7))

@@ -121,7 +121,7 @@ func TestANodeThatDoesNotAnswerMakesVerdictsUnknown(t *testing.T) {
 }
 
 // A node that receives no copies is never short.
-func TestANodeIsShortExactlyIfItsFutureCopiesDoNotFit(t *testing.T) {
+func TestANodeLacksCapacityExactlyIfItsFutureCopiesDoNotFit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		names := []string{"a", "b", "c"}
 		chain := rapid.Custom(func(t *rapid.T) vbmap.Chain { return rapid.Permutation(names).Draw(t, "chain")[:2] })
@@ -151,7 +151,7 @@ func TestANodeIsShortExactlyIfItsFutureCopiesDoNotFit(t *testing.T) {
 }
 
 // Such a node would be killed before it ejects anything.
-func TestAQuotaThatExceedsTheMachineIsNoRoom(t *testing.T) {
+func TestAQuotaBeyondPhysicalMemoryAddsNoCapacity(t *testing.T) {
 	for machine, want := range map[uint64]cluster.RoomVerdict{0: cluster.RoomEnough, 199: cluster.RoomShort, 200: cluster.RoomEnough} {
 		b := has(1000, nil, health.EjectsValues, 2)
 		b.MachineMemory = machine

@@ -115,7 +115,7 @@ func TestErrorDataThatCannotBeReadIsStillAnError(t *testing.T) {
 }
 
 // A manager does not know the codes of newer agents, but every layer has words.
-func TestEveryLayerHasText(t *testing.T) {
+func TestEveryWrappedErrorHasAMessage(t *testing.T) {
 	data := Errors.Encode(&dcp.ReplicationError{Producer: "n0", Consumer: "n1", Err: &dcp.CrashError{Role: dcp.RoleConsumer, Err: io.EOF}})
 	for layer := data; layer != nil; {
 		assert.NotEmpty(t, layer.Text)

@@ -57,7 +57,7 @@ func contentOf(t *testing.T, s store.Store) map[string]string {
 	return content
 }
 
-func TestASettlingStoreIsAStore(t *testing.T) {
+func TestTheSettlingStoreMeetsTheStoreContract(t *testing.T) {
 	storetest.Run(t, func(*testing.T) store.Store { return Settling(store.NewMemory()) })
 }
 
@@ -158,7 +158,7 @@ func TestAWriteIsNeitherReadNorReportedBeforeItReturns(t *testing.T) {
 	})
 }
 
-func TestEpochsAndTermsAreNeverTakenBack(t *testing.T) {
+func TestEpochsAndTermsNeverDecrease(t *testing.T) {
 	raw, s := newFaultyStore()
 	buckets, err := store.NewBuckets(t.Context(), s)
 	require.NoError(t, err)

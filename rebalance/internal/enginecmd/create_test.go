@@ -124,7 +124,7 @@ func TestABucketThatWasJustCreatedIsUsedAtOnce(t *testing.T) {
 func without() (bool, error) { return false, noBucket() }
 
 // Agents answer a little before the time is up, so the last request is always cut off.
-func TestABucketThatLoadsForTooLongIsNotCalledSilent(t *testing.T) {
+func TestASlowWarmUpIsNotReportedAsAnUnresponsiveNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node := fakeNode{create: after(0, nil), warm: func() (bool, error) { return false, nil }}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

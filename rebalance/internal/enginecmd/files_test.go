@@ -19,7 +19,7 @@ import (
 )
 
 // A node that was just added only has a bucket's map. With such a bucket selected, an engine refuses even VERSION.
-func TestAnEngineThatOnlyHasTheMapIsWithoutTheBucket(t *testing.T) {
+func TestAConfigOnlyBucketCountsAsMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network, faults := memnet.New(1, time.Millisecond), fault.NewScript(1)
 		node, err := kvnode.Start(kvnode.Options{Name: "n0", Listener: network.Listen("n0:11210"), Faults: faults})

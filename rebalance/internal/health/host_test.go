@@ -57,7 +57,7 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-func TestASlowAnswerIsNotAWrongClock(t *testing.T) {
+func TestASlowResponseIsNotClockSkew(t *testing.T) {
 	asked := newClinic().now
 	for said, want := range map[int]int{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
 		r := reading{hoststat.Report{Time: asked.Add(time.Duration(said) * time.Second)}, asked, asked.Add(3 * time.Second)}

@@ -82,10 +82,10 @@
 //     TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
 //   - Only an active without replicas acknowledges alone: TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
 //     TestAnActiveWithoutATopologyRefusesDurableWrites and TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite.
-//   - A load keeps the ID that it was given: TestEachLoadHasTheUUIDOfItsCreation.
-//   - A load refuses stores until it is admitted, but still changes: TestARestartedNodeBringsItsActivesBackAndStoresNothing,
+//   - A load keeps the ID that it was given: TestEachIncarnationHasTheUUIDItWasCreatedWith.
+//   - A load refuses stores until it is admitted, but still changes: TestARestartedNodeReloadsItsActivesAndRefusesWrites,
 //     TestEveryCommandInEveryState and TestDocumentsExpireBeforeAdmission.
-//   - A warm-up that can't write rules out admission: TestALoadOnAFullDiskIsNeverAdmitted.
+//   - A warm-up that can't write rules out admission: TestABucketLoadedOnAFullDiskIsNeverAdmitted.
 //   - A crash gives each active a new branch, and a clean stop doesn't: TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.
 //   - A stop leaves nothing of an ephemeral bucket: TestAnEphemeralBucketIsEmptyAfterARestart.
 //   - The first checkpoint shows what an active had in its file: TestTheFirstCheckpointStartsWhereAnActiveWasLoaded. If the copy was

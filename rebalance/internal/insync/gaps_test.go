@@ -240,7 +240,7 @@ func sinceMinute(at time.Time) string {
 }
 
 // Each has an active that shows it.
-func TestNodesThatWereStoppedProperlyHaveForgottenNothing(t *testing.T) {
+func TestCleanlyStoppedNodesHaveLostNoWrites(t *testing.T) {
 	chains := vbmap.Map{{"A", "B"}, {"B", "A"}}
 	answers := map[string]workercmd.Copies{}
 	observe := func(admits bool) {

@@ -41,7 +41,7 @@ func observeAll(tracker *Tracker, polls ...answers) *Tracker {
 	return tracker
 }
 
-func TestAReplicaMayHaveForgottenUnlessItsStopWasClean(t *testing.T) {
+func TestAReplicaMayHaveLostWritesUnlessItStoppedCleanly(t *testing.T) {
 	for name, c := range map[string]struct {
 		later []workercmd.Copies
 		safe  bool
@@ -80,7 +80,7 @@ func TestACrashShowsAlthoughTheAnswerToAnAdmissionWasLost(t *testing.T) {
 	require.NotNil(t, tracker.Lacks(0, twoNodes[0], []string{"A"}))
 }
 
-func TestWithoutARecordRestartedCopiesMayHaveForgotten(t *testing.T) {
+func TestWithoutARecordRestartedCopiesMayHaveLostWrites(t *testing.T) {
 	for _, seqno := range []uint64{100, 0} { // the lost writes may have been the bucket's first
 		poll := answers{"A": loadedAgain(0, "2", 2, seqno), "B": loadedAgain(1, "2", 2, seqno)}
 		delete(poll["A"].Copies, 1)
@@ -94,7 +94,7 @@ func TestAnUpgradeRaisesNoAlarm(t *testing.T) {
 	require.Empty(t, tracker.gaps)
 }
 
-func TestTheNextManagerKnowsLoadsAndUnadmittedCopies(t *testing.T) {
+func TestTheNextManagerKnowsIncarnationsAndUnadmittedCopies(t *testing.T) {
 	restarted := loadedAgain(0, "2", 2, 95)
 	restarted.Loaded = map[uint16]uint64{0: 90}
 	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": restarted})

@@ -49,7 +49,7 @@ func TestAnUnchangedCopyIsJudgedWhenItsPeerAnswers(t *testing.T) {
 	}
 }
 
-func TestTheNextManagerKnowsUndecidedGapsAndRefusedLoads(t *testing.T) {
+func TestTheNextManagerKnowsUndecidedGapsAndRefusedIncarnations(t *testing.T) {
 	tracker := awaitingB()
 	tracker.Admitting("A")
 	tracker.AdmissionRefused("A")
@@ -71,7 +71,7 @@ func TestTheNextManagerKnowsUndecidedGapsAndRefusedLoads(t *testing.T) {
 	}
 }
 
-func TestANewBranchTellsAnIdleNodeFromOlderFiles(t *testing.T) {
+func TestANewBranchDistinguishesAnIdleNodeFromOlderFiles(t *testing.T) {
 	tracker := observeAll(New(), answers{"A": serving(0, "1"), "B": serving(1, "1")}, answers{"A": loadedAgain(0, "2", 1, 100)})
 	require.True(t, tracker.NeedsBranch("A"))
 	tracker.NoteBranch("A", loadedAgain(0, "2", 7, 100))

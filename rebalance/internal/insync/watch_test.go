@@ -43,7 +43,7 @@ func TestWhenDurableWritesWaitForTheDiskOfAReplica(t *testing.T) {
 }
 
 // Once a move has added its chain to the topology, durable writes wait for the new copy too.
-func TestAHangingLinkToTheNewCopyOfAMoveShows(t *testing.T) {
+func TestAHangingLinkToANewCopyIsReported(t *testing.T) {
 	for name, c := range map[string]struct {
 		topology [][]string
 		silence  time.Duration

@@ -269,7 +269,7 @@ func TestAStreamThatEndsBeforeItsSetUpIsAnsweredFailsTheMove(t *testing.T) {
 	assert.Equal(t, StreamLost, got[0].(Finished).Failure.Why)
 }
 
-func TestADiskThatStandsStillIsNoProgress(t *testing.T) {
+func TestStalledPersistenceIsNotProgress(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n3", "n1"})
 	effects := runUntil(m, m.Begin(), cluster.StepPersist)
 	answerWell(m, effects[len(effects)-1]) // the seqno of the active
@@ -303,7 +303,7 @@ func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 }
 
 // What a node is told to begin ahead is the next thing that it is asked for.
-func TestWhatIsToldAheadIsAskedForNext(t *testing.T) {
+func TestAPipelinedCommandIsTheNextOneRequested(t *testing.T) {
 	for _, chains := range [][2]vbmap.Chain{{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}}} {
 		m, told := newMachine(t, chains[0], chains[1]), map[string]workercmd.Command{}
 		ahead := 0
@@ -328,7 +328,7 @@ func TestWhatIsToldAheadIsAskedForNext(t *testing.T) {
 }
 
 // A node may open its stream while others still become replicas. One that has ended by then is opened again.
-func TestAStreamThatWasOpenedAheadAndEndedIsAskedForAgain(t *testing.T) {
+func TestAPipelinedStreamThatEndedIsRequestedAgain(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n3", "n2"})
 	effects := m.Begin()
 	require.Empty(t, m.StreamEnded("n0", "n3", errors.New("closed")))

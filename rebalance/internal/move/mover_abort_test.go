@@ -105,7 +105,7 @@ func TestEveryMoveIsDoneOrAborted(t *testing.T) {
 	})
 }
 
-func TestAMoveThatWaitsIsTakenOffThePlan(t *testing.T) {
+func TestAbortingAQueuedMoveRemovesItFromThePlan(t *testing.T) {
 	var plans []Plan
 	for vb := range uint16(3) {
 		plan, ok := NewPlan(vb, vbmap.Chain{"n0"}, vbmap.Chain{"n1"})
@@ -135,7 +135,7 @@ func TestAMoveThatWaitsIsTakenOffThePlan(t *testing.T) {
 }
 
 // An abort that is under way when the rebalance ends is answered with the reason.
-func TestAnAbortThatIsOvertakenByAFailure(t *testing.T) {
+func TestAFailureSupersedesAnAbort(t *testing.T) {
 	m := begunMover(t)
 	m.Abort(1, 2)
 	assert.Equal(t, []MoverEffect{AnswerAbort{1, MoverOver, errCrashed}, Over{errCrashed}}, m.Fail(errCrashed))

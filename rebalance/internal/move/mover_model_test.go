@@ -121,7 +121,7 @@ func (p *moverModel) actions() map[string]func(*rapid.T) {
 	}
 }
 
-func TestNothingBeginsInAPause(t *testing.T) {
+func TestNoMoveStartsWhilePaused(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newMoverModel(t)
 		p.paused = rapid.Bool().Draw(t, "paused from the start")

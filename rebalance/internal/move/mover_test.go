@@ -25,7 +25,7 @@ func begunMover(t *testing.T) *Mover {
 	return m
 }
 
-func TestACrashIsPutDownToAMove(t *testing.T) {
+func TestACrashIsAttributedToAMove(t *testing.T) {
 	m := begunMover(t)
 	for _, test := range []struct {
 		why                string
@@ -46,7 +46,7 @@ func TestACrashIsPutDownToAMove(t *testing.T) {
 	}
 }
 
-func TestAStopLetsSwitchesEnd(t *testing.T) {
+func TestAStopLetsTakeoversFinish(t *testing.T) {
 	m := begunMover(t)
 	assert.Equal(t, []MoverEffect{StopMove{0}, StopMove{1}, StopMove{2}}, m.Stop(errStopped))
 	assert.Empty(t, m.Stop(errStopped))

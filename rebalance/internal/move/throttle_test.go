@@ -102,7 +102,7 @@ func newThrottled(moves int, size func(vb int) uint64, limits schedule.Limits) *
 }
 
 // At no time has more been carried than the limit allows, a second's worth, and what the vbuckets under way brought beyond it.
-func TestWhatIsCarriedStaysWithinTheLimit(t *testing.T) {
+func TestTrafficStaysWithinTheLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rate := uint64(rapid.IntRange(10_000, 100_000).Draw(t, "rate"))
 		line := rate * uint64(rapid.IntRange(1, 50).Draw(t, "line"))
@@ -130,7 +130,7 @@ func TestWhatIsCarriedStaysWithinTheLimit(t *testing.T) {
 }
 
 // In the mean over many vbuckets the limit is kept, and used: nobody asked for less.
-func TestTheLimitIsKeptAndUsed(t *testing.T) {
+func TestTheRateLimitIsReachedButNotExceeded(t *testing.T) {
 	const rate, size, moves = 100_000, 50_000, 100
 	s := newThrottled(moves, func(int) uint64 { return size }, schedule.Limits{})
 	s.m.Throttle(schedule.Limits{}, rate, s.now)
@@ -145,7 +145,7 @@ func TestTheLimitIsKeptAndUsed(t *testing.T) {
 	assert.InDelta(t, moves*size/float64(rate), took, 5, "simulated seconds")
 }
 
-func TestALimitThatIsLiftedHoldsNothing(t *testing.T) {
+func TestLiftingTheLimitReleasesAllMoves(t *testing.T) {
 	s := newThrottled(20, func(int) uint64 { return 1_000_000 }, schedule.Limits{})
 	s.m.Throttle(schedule.Limits{}, 10, s.now)
 	s.perform(s.m.Begin(false))
@@ -164,7 +164,7 @@ func TestALimitThatIsLiftedHoldsNothing(t *testing.T) {
 }
 
 // Another limit does not forgive what was carried beyond the one before it.
-func TestADebtOutlivesAChangeOfTheLimit(t *testing.T) {
+func TestANegativeBalanceSurvivesARateChange(t *testing.T) {
 	s := newThrottled(20, func(int) uint64 { return 1_000_000 }, schedule.Limits{})
 	s.m.Throttle(schedule.Limits{}, 10, s.now)
 	s.perform(s.m.Begin(false))

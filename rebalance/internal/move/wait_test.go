@@ -11,7 +11,7 @@ import (
 )
 
 // "Nothing left to send" before anything was counted is not the end of a backfill.
-func TestWhatAProducerSaysOfABackfill(t *testing.T) {
+func TestBackfillEstimatesOfAProducer(t *testing.T) {
 	const (
 		done    = "done"
 		goesOn  = "goes on"
@@ -46,7 +46,7 @@ func TestWhatAProducerSaysOfABackfill(t *testing.T) {
 	}
 }
 
-func TestABackfillThatTheProducerNeverHearsOfFails(t *testing.T) {
+func TestABackfillUnknownToTheProducerFails(t *testing.T) {
 	b := &backfill{producer: "n0", consumer: "n3"}
 	for waited := time.Duration(0); ; waited += b.next() {
 		_, failure := b.observe(workercmd.Backfill{Status: "connection_does_not_exist"}, testLimits)
@@ -61,7 +61,7 @@ func TestABackfillThatTheProducerNeverHearsOfFails(t *testing.T) {
 }
 
 // A stream that is known again has its whole time to be unknown once more.
-func TestABackfillThatIsKnownAgainStartsAnew(t *testing.T) {
+func TestABackfillThatReappearsStartsAgain(t *testing.T) {
 	b := &backfill{consumer: "n3"}
 	for range 10 * int(testLimits.Missing/lastPoll) {
 		for _, status := range []string{"stream_does_not_exist", "calculating-item-count"} {

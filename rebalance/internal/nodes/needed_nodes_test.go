@@ -38,7 +38,7 @@ func TestAFullNodeIsStuckWhenItWritesNothing(t *testing.T) {
 	}
 }
 
-func TestNodesInListsTheNodesOfEveryLayer(t *testing.T) {
+func TestNodesInListsTheNodesOfAllWrappedErrors(t *testing.T) {
 	refused := &kv.ConnectError{Node: "n3", Err: errors.New("refused")}
 	several := engineconn.NodesError("query", map[string]error{"n2": refused, "n1": errors.New("no")})
 	assert.ElementsMatch(t, []string{"n1", "n2", "n3"}, nodesIn(&cluster.JanitorError{Bucket: "orders", Errs: []error{several}}))

@@ -61,7 +61,7 @@ func TestMovesThatCannotBeCountedAreNotDone(t *testing.T) {
 	assert.Zero(t, left)
 }
 
-func TestARebalanceNeitherDeletesNorUpdatesAnothersRecord(t *testing.T) {
+func TestARebalanceLeavesTheRecordsOfOthersUnchanged(t *testing.T) {
 	r := recordsIn(t)
 	require.NoError(t, r.saveRunning(t.Context(), cluster.Report{ID: "other"}, nil))
 	require.NoError(t, r.clearRunning(t.Context(), "mine"))

@@ -27,7 +27,7 @@ func runOf(t *testing.T) (*Run, *actors.PID) {
 
 type idleProcess struct{ actors.Base }
 
-func TestASlowConsumerOfProgressSeesTheLast(t *testing.T) {
+func TestASlowProgressConsumerGetsTheFinalUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		run, _ := runOf(t)
 		var seen []int
@@ -45,7 +45,7 @@ func TestASlowConsumerOfProgressSeesTheLast(t *testing.T) {
 }
 
 // The last value arrives even if the orchestrator has exited before the consumer asks for it.
-func TestASlowConsumerOfProgressSeesTheLastOfAClosedCluster(t *testing.T) {
+func TestASlowProgressConsumerGetsTheFinalUpdateAfterClose(t *testing.T) {
 	for range 32 {
 		run, orchestrator := runOf(t)
 		var seen []int

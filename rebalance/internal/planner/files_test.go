@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-func TestWhichCopiesAreFiles(t *testing.T) {
+func TestWhichCopiesAreTransferredAsFiles(t *testing.T) {
 	const gib = 1 << 30
 	free := func(bytes uint64) capacity.Node {
 		return capacity.Node{Usage: health.Usage{Disk: health.Disk{Free: &bytes}}}

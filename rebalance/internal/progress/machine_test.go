@@ -187,7 +187,7 @@ func TestTheEstimateComesEarlyAndIsAccurate(t *testing.T) {
 }
 
 // There is no estimate at the start, while a bucket is not planned, while nothing advances, and during a pause.
-func TestThereIsNoEstimateWithoutABasis(t *testing.T) {
+func TestThereIsNoEstimateWithoutData(t *testing.T) {
 	unknown := func(a *diary) {
 		t.Helper()
 		p := a.View(a.at)
@@ -249,7 +249,7 @@ func TestAnAbortedMoveLeavesAnEstimate(t *testing.T) {
 }
 
 // The slower of moves and items decides: many small vbuckets are done, and a large one is left.
-func TestTheSlowerOfMovesAndItemsDecides(t *testing.T) {
+func TestTheEstimateFollowsTheSlowerOfMovesAndItems(t *testing.T) {
 	a := diaryOf(11)
 	for _, plan := range plansOf(11) {
 		for _, node := range plan.Build {

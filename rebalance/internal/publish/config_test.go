@@ -52,7 +52,7 @@ func TestClusterConfigOfNodesWithTLS(t *testing.T) {
 }
 
 // Clients outside skip entries without an external address, and the indices of the map would then name the wrong nodes.
-func TestOneExternalAddressGivesAllEntriesOne(t *testing.T) {
+func TestAllEntriesGetAnExternalAddressIfOneHasIt(t *testing.T) {
 	c := someConfig()
 	c.Servers[1].External, c.Clients.Management = "gate:6000", "m:8091"
 	config, err := c.config()

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/remote/wire"
 )
 
-func TestOrdersThatComeCloseTogetherShareAWrite(t *testing.T) {
+func TestNearbyCommandsShareAWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newExchange(t.Context(), []byte("first"))
 		var callers sync.WaitGroup

@@ -13,7 +13,7 @@ import (
 )
 
 // Every type in command.go and files.go with a String method is a command.
-func TestEveryCommandHasARow(t *testing.T) {
+func TestEveryCommandHasASpec(t *testing.T) {
 	var declared, listed []string
 	for _, name := range []string{"command.go", "files.go"} {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, 0)
@@ -30,7 +30,7 @@ func TestEveryCommandHasARow(t *testing.T) {
 	assert.ElementsMatch(t, declared, listed)
 }
 
-func TestRowsFitTheirCommands(t *testing.T) {
+func TestSpecsMatchTheirCommands(t *testing.T) {
 	for _, spec := range Specs {
 		assert.NotNil(t, spec.timeout, "%s: say what limits its time", spec.Name)
 		_, fenced := spec.Command.(Change)

@@ -6,7 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestEachAnswerToACommitHasItsVerdict(t *testing.T) {
+func TestEachCommitResponseIsClassified(t *testing.T) {
 	const first, unanswered, checking = "first try", "after one without an answer", "asking whether that arrived"
 	tries := map[string]attempt{first: {}, unanswered: {unanswered: true}, checking: {unanswered: true, checking: true}}
 	for _, c := range []struct {

@@ -519,7 +519,7 @@ func TestDataOfAnEarlierReleaseIsRead(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestTheLeaderListsItsStandbysAndAFitOneSucceedsIt(t *testing.T) {
+func TestTheLeaderListsItsStandbysAndAHealthyOneTakesOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		etcd := newFakeEtcd()
 		s := lead(t, &link{fakeEtcd: etcd}, "m1")

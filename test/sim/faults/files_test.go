@@ -273,7 +273,7 @@ func TestADeletedBucketLeavesNoSnapshot(t *testing.T) {
 
 var everyInterruption = flag.Bool("every-interruption", false, "try all interruptions at each point of an operation, not just a sample")
 
-func TestInterruptionsAtEveryPointOfTheStepFiles(t *testing.T) {
+func TestInterruptionsAtEveryPointOfAFileCopy(t *testing.T) {
 	t.Parallel()
 	type point struct {
 		name     string

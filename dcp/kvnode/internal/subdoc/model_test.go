@@ -164,7 +164,7 @@ func paths(t *rapid.T) (text string, steps []any) {
 	return text, steps
 }
 
-func TestMutationsDoWhatTheyDoToValues(t *testing.T) {
+func TestMutationsMatchAModelOnDecodedValues(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		model := containers(3).Draw(t, "document")
 		doc, err := json.MarshalIndent(model, "", rapid.SampledFrom([]string{"", " ", "\t"}).Draw(t, "indent"))

@@ -55,7 +55,7 @@ func TestStore(t *testing.T) {
 	})
 }
 
-func TestWhatEtcdRefuses(t *testing.T) {
+func TestRequestsThatEtcdRefuses(t *testing.T) {
 	o := etcd.Options{Endpoints: []string{member(t, "--quota-backend-bytes", "20000000")}, Prefix: "/test"}
 	s, err := etcd.Open(t.Context(), o)
 	require.NoError(t, err)
@@ -107,7 +107,7 @@ func TestAFullEtcdRefusesAWriteThatWouldChangeNothing(t *testing.T) {
 }
 
 // A leader with a password must not log in for each renewal, and must go on when the password is changed.
-func TestAPasswordIsUsedSparinglyAndMayChange(t *testing.T) {
+func TestLoginsAreRareAndThePasswordMayChange(t *testing.T) {
 	url := member(t)
 	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})
 	require.NoError(t, err)

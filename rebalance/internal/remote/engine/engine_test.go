@@ -281,7 +281,7 @@ func TestARefusedConnectionKeepsItsBackoff(t *testing.T) {
 	assert.Equal(t, 1, dialled)
 }
 
-func TestClosingALineEndsItsRequests(t *testing.T) {
+func TestClosingAConnectionCancelsItsRequests(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	b.away.Store(true)
 	conn, ended := b.dialLiveness(t), make(chan error)

@@ -12,7 +12,7 @@ import (
 )
 
 // A manager relies on the end of a session that it can no longer keep.
-func TestALateBeatDoesNotProlongASession(t *testing.T) {
+func TestALateHeartbeatDoesNotExtendASession(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)

@@ -350,7 +350,7 @@ func TestTheNextRequestBeginsWhenTheFirstHasSucceeded(t *testing.T) {
 	})
 }
 
-func TestTheOrdersOfAManagerThatWasReplacedAreRefused(t *testing.T) {
+func TestCommandsOfAReplacedManagerAreRefused(t *testing.T) {
 	onSite(t, filepath.Join(t.TempDir(), "agent.state"), func(t *testing.T, s *site) {
 		old, next := s.manager("m1", 1), s.manager("m2", 2)
 		old.leads(3)
@@ -384,7 +384,7 @@ func TestEachManagerHasToPrepareTheWorkers(t *testing.T) {
 }
 
 // A manager that was frozen for a minute wakes up with orders in its sockets.
-func TestASessionEndsWithoutBeats(t *testing.T) {
+func TestASessionEndsWithoutHeartbeats(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)
@@ -581,7 +581,7 @@ func TestEventsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
 	})
 }
 
-func TestOrdersAreAnsweredInTheStreamOfEvents(t *testing.T) {
+func TestCommandsAreAnsweredInTheEventStream(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		m := s.manager("m1", 1)
 		m.leads(3)

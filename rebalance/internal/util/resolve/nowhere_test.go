@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestANameThatLeadsNowhereNeedsNoNameServer(t *testing.T) {
+func TestAnUnresolvableNameNeedsNoNameServer(t *testing.T) {
 	d := New(
 		func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("dialled") },
 		func(context.Context, string) ([]string, error) { return nil, errors.New("the name server is dead") },

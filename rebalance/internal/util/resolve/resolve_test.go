@@ -106,7 +106,7 @@ func TestAnUnknownNameIsNotTheNameServersFault(t *testing.T) {
 	})
 }
 
-func TestAwaitGivesTheFirstLookupItsTime(t *testing.T) {
+func TestAwaitWaitsForTheFirstLookup(t *testing.T) {
 	onSite(t, func(s *site) {
 		time.AfterFunc(10*time.Second, func() { s.answers <- answer{ips: "a"} })
 		s.Await(s.t.Context(), "https://host:2379")

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-func TestBootTimeKeepsPaceWhileTheMachineIsAwake(t *testing.T) {
+func TestBootTimeAdvancesWhileTheMachineIsAwake(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began, usual := timing.BootTime(), time.Now()
 		for range 1000 {

@@ -18,7 +18,7 @@ func controlled(control string) []byte {
 	return []byte(strings.Replace(small, "socket: c.sock", control, 1))
 }
 
-func TestMistakesInTokensAndTLSAreNamed(t *testing.T) {
+func TestTokenAndTLSErrorsAreReported(t *testing.T) {
 	for _, c := range []struct{ control, want string }{
 		{`listen: "127.0.0.1:1", tokens: [{name: a, role: root, file: f}]`, "control.tokens[0].role: must be read or admin"},
 		{`listen: "127.0.0.1:1", tokens: [{name: a, file: f}]`, "control.tokens[0].role: is missing: read or admin"},

@@ -64,7 +64,7 @@ monitoring: {listen: "0.0.0.0:9", anywhere: true}
 	require.NoError(t, transport.Agent("n1").Check(is.Peers))
 }
 
-func TestMistakesInAnAgentsFile(t *testing.T) {
+func TestValidationErrorsInTheAgentConfig(t *testing.T) {
 	path := filepath.Join(agentFolder(t), "agent.yaml")
 	const whole = "node: n1\nengine: 127.0.0.1:11210\nlisten: 127.0.0.1:0\nstate: agent.state\n"
 	for _, c := range []struct{ text, want string }{

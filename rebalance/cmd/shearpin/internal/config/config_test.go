@@ -125,7 +125,7 @@ func several(key, value, agent string) string {
 // edited is small with one text replaced.
 func edited(old, new string) string { return strings.Replace(small, old, new, 1) }
 
-func TestMistakesHaveLineColumnAndField(t *testing.T) {
+func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 	for _, c := range []struct{ name, text, want string }{
 		{
 			"unknown key", "nodes:\n  - name: a\n    host: x\n",
@@ -242,7 +242,7 @@ func TestMistakesHaveLineColumnAndField(t *testing.T) {
 	}
 }
 
-func TestAllMistakesAreReportedTogetherInFileOrder(t *testing.T) {
+func TestAllValidationErrorsAreReportedInFileOrder(t *testing.T) {
 	_, err := config.Parse("c.yaml", []byte("stor: x\nnodes:\n  - name: 1\n    addr: [2]\nseed: x\n"))
 	var all config.Errors
 	require.ErrorAs(t, err, &all)
@@ -296,7 +296,7 @@ func TestPasswordIsNeverShown(t *testing.T) {
 	assert.NotContains(t, log.String(), password)
 }
 
-func TestPasswordOfAFile(t *testing.T) {
+func TestPasswordFromAFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "c.yaml")
 	load := func(t *testing.T, password string) (kv.Credentials, error) {
@@ -327,7 +327,7 @@ func TestPasswordOfAFile(t *testing.T) {
 	}
 }
 
-func TestPasswordOfAnEmptyVariable(t *testing.T) {
+func TestPasswordFromAnEmptyVariable(t *testing.T) {
 	c, err := config.Parse("c.yaml", []byte(small+"credentials: {user: u, password_env: SHEARPIN_TEST_NOTHING}\n"))
 	require.NoError(t, err)
 	_, err = c.Cluster(slog.New(slog.DiscardHandler))
@@ -523,7 +523,7 @@ func TestTheReferenceListsTheKeysThatNeedARestart(t *testing.T) {
 }
 
 // Commands have to work while somebody is editing the file.
-func TestCommandsIgnoreMistakesOutsideTheControlSection(t *testing.T) {
+func TestCommandsIgnoreErrorsOutsideTheControlSection(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "c.yaml")
 	require.NoError(t, os.WriteFile(path, []byte(small+"verify: all\nseed: x\n"), 0o600))
 	_, err := config.Load(path)
@@ -591,7 +591,7 @@ func TestDeepNestingIsRefusedBeforeItIsParsed(t *testing.T) {
 	}
 }
 
-func TestSettingsThatWorkBadlyAreWarnedOf(t *testing.T) {
+func TestRiskySettingsCauseWarnings(t *testing.T) {
 	c, err := config.Parse(filepath.Join(t.TempDir(), "c.yaml"), []byte(`nodes: [{name: n0, addr: "h:1", agent: "127.0.0.1:2", disk: 500}]
 etcd: {endpoints: ["https://127.0.0.1:1", "http://127.0.0.1:2"], prefix: /p, ca: old.pem}
 control: {listen: "127.0.0.1:0", token_file: token, tls: {certificate: old.pem, key: old.key}}

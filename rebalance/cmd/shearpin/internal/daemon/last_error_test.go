@@ -55,7 +55,7 @@ func TestARefusedBucketIsNotTheLastError(t *testing.T) {
 	assert.Equal(t, failed, hoststat.New(folder).CreateError(time.Time{}))
 }
 
-func TestAReaderOfANoteNeverSeesItChange(t *testing.T) {
+func TestANoteFileIsReplacedAtomically(t *testing.T) {
 	folder := t.TempDir()
 	keeper := NewKeeper(&Config{Folder: folder})
 	for name, write := range map[string]func(string){

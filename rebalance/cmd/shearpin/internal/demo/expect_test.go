@@ -90,7 +90,7 @@ func expectedObservations(kind fault.Kind) *observations {
 	return o
 }
 
-func TestEveryKindHasItsExpectation(t *testing.T) {
+func TestEveryFaultKindHasAnExpectedOutcome(t *testing.T) {
 	for _, kind := range append(fault.Kinds(), lostAgent) {
 		assert.Contains(t, expectations, kind)
 		assert.Empty(t, expectedObservations(kind).failures(), "%v", kind)

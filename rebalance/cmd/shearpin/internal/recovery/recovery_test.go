@@ -157,7 +157,7 @@ func (s *site) forecast() map[string]Bucket {
 	return forecast
 }
 
-func TestARecoveryLosesWhatItHasForecast(t *testing.T) {
+func TestARecoveryLosesOnlyTheForecastData(t *testing.T) {
 	long.Only(t)
 	for name, story := range map[string]struct {
 		nodes, replicas, emptied int

@@ -449,7 +449,7 @@ func TestOnlyTheOwnerCanOpenTheSocket(t *testing.T) {
 	assert.NoFileExists(t, path)
 }
 
-func TestASocketThatADeadManagerLeftIsReplaced(t *testing.T) {
+func TestAStaleSocketIsReplaced(t *testing.T) {
 	s := newSite(t, "")
 	s.close()
 	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "unix", filepath.Join(s.dir, "c.sock"))

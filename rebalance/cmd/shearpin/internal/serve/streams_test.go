@@ -18,7 +18,7 @@ import (
 
 // A stream sends something even when nothing happens, so that a client can tell a waiting rebalance from a hanging
 // manager.
-func TestAStreamRepeatsItselfRatherThanBeingSilent(t *testing.T) {
+func TestAnIdleStreamRepeatsItsLastUpdate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFollower(nil)
 		ctx, cancel := context.WithCancel(t.Context())

@@ -60,7 +60,7 @@ func (w *written) lines(t *testing.T) []map[string]any {
 	return out
 }
 
-func TestLineHoldsStampPartEventAndAttributes(t *testing.T) {
+func TestALineHasTimestampComponentEventAndAttributes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w written
 		tr := trace.New(&w, time.Now())
@@ -130,7 +130,7 @@ func TestManyGoroutinesWriteWholeLines(t *testing.T) {
 	assert.Len(t, w.lines(t), 4_000)
 }
 
-func TestFirstWriteErrorIsKeptAndDoesNotDisturb(t *testing.T) {
+func TestTheFirstWriteErrorIsRecordedWithoutFailingCallers(t *testing.T) {
 	w := written{fail: errors.New("disk full")}
 	tr := trace.New(&w, time.Now())
 	log := slog.New(tr.Handler())

@@ -154,7 +154,7 @@ func TestClientFollowsTheMapThatComesWithTheRefusal(t *testing.T) {
 	assert.Equal(t, "2", string(item.Value))
 }
 
-func TestClientFindsATakeoverThatNobodyPublishes(t *testing.T) {
+func TestClientFindsAnUnpublishedTakeover(t *testing.T) {
 	c := newCluster(t)
 	c.forward = slices.Repeat([][]int{{1, 0}}, vbuckets)
 	c.publish(0, 1)
@@ -339,7 +339,7 @@ func TestUnansweredWriteIsRepeatedSafely(t *testing.T) {
 	assert.Empty(t, losses)
 }
 
-func TestSetWithoutAnswerSaysSo(t *testing.T) {
+func TestAnUnansweredSetIsReported(t *testing.T) {
 	c := newCluster(t)
 	client := c.client()
 	cas, err := client.Set(c.ctx(), "k", kv.Item{Value: []byte("1")})

@@ -95,7 +95,7 @@ func TestValuesAreRecognisedAndDiffer(t *testing.T) {
 	})
 }
 
-func TestSeedDecidesValues(t *testing.T) {
+func TestValuesDependOnTheSeed(t *testing.T) {
 	a, b := workload.NewContent(1, 64), workload.NewContent(2, 64)
 	assert.NotEqual(t, a.Value(5, 1), b.Value(5, 1))
 	assert.Equal(t, a.Key(5), b.Key(5))

@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout"
 )
 
-func TestCertificatesAreCutShortByTheirCA(t *testing.T) {
+func TestCertificatesExpireNoLaterThanTheirCA(t *testing.T) {
 	for left, want := range map[time.Duration]bool{10 * 24 * time.Hour: true, 2 * valid: false} {
 		public, key, err := ed25519.GenerateKey(nil)
 		require.NoError(t, err)

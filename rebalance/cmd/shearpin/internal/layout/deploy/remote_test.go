@@ -52,7 +52,7 @@ func TestAnAnswerThatIsNeitherYesNorNoStopsThePlan(t *testing.T) {
 	}
 }
 
-func TestAMachineThatRefusesSudoIsNotTakenForDown(t *testing.T) {
+func TestASudoFailureIsNotReportedAsMachineDown(t *testing.T) {
 	inDirectories(t)
 	said, err := runShell(t, "admin", "on a 'touch ~/no-sudo'; up_or_gone a || true")
 	require.Error(t, err, said)
