@@ -198,7 +198,7 @@ func crashOnce(t *testing.T, sys *actors.System, rng *rand.Rand, p *anywhere, ki
 	calm(t, sys, 0)
 }
 
-// A callback that does not return is killed for everybody at once: monitors, links, callers, the name, Done. Its
+// A callback that does not return is seen as dead everywhere at once: monitors, links, callers, the name, Done. Its
 // context has ended, it counts as lingering, and nothing it does afterwards reaches anybody, wherever it was stuck.
 func TestStuckCallbacksUnderStress(t *testing.T) {
 	for _, where := range callbackPlaces {
@@ -282,7 +282,7 @@ func stuckOnce(t *testing.T, sys *actors.System, where string, round int) {
 	calm(t, sys, 0)
 }
 
-// haunt does from a dead process everything that a live one can do to another.
+// haunt tries from a dead process every operation that a live one can apply to another.
 func haunt(t *testing.T, c *actors.Context, other *actors.PID) {
 	t.Helper()
 	assert.ErrorIs(t, context.Cause(c.Ctx()), actors.Killed)

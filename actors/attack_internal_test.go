@@ -115,7 +115,7 @@ func TestStartOfADyingProcess(t *testing.T) {
 	require.NoError(t, s.Close(t.Context()))
 }
 
-// What a process passed to Continue and did not live to handle is dropped.
+// Pending continuations are dropped when a process dies.
 func TestADeadProcessRunsNoContinuation(t *testing.T) {
 	s := NewSystem(Options{})
 	for _, end := range []func(*Context){

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// A diary is what one process did and heard, in order. The rules in doc.go are rules about diaries, and checkDiary
+// A history lists the actions of one process and the signals that it received, in order. The rules in doc.go constrain histories, and checkDiary
 // checks all of them.
 //
 // Its entries are the types below, plus Down, Exit and Response as they arrived.
@@ -20,7 +20,7 @@ type (
 	unlinked    struct{ pid *actors.PID }
 	requested   struct{ tag int }
 	armed       struct{ timer int }
-	disarmed    struct{ timer int } // Stop said that it was in time
+	disarmed    struct{ timer int } // Stop reported that the timer had not fired yet
 	fired       struct{ timer int }
 	// numbered is a message with its sender and its number among that sender's messages and signals to this process.
 	numbered struct {
@@ -34,14 +34,13 @@ type numberedSignal struct{ numbered }
 
 func (*numberedSignal) Error() string { return "numbered" }
 
-// world is what is known, when everything is over, about the processes in a diary.
+// world holds the final state of the processes in a history.
 type world struct {
-	reason    func(*actors.PID) error // nil for a living one
+	reason    func(*actors.PID) error // nil for a living process
 	confirmed func(from *actors.PID) int
 }
 
-// checkDiary returns what is wrong with a diary. Its owner may have died partway; if it survived, it must have heard
-// everything it was entitled to.
+// checkDiary returns the violations in a history. Its owner may have died partway; if it survived, it must have received every signal that was due.
 func checkDiary(diary []any, survived bool, w world) []string {
 	c := &diaryChecker{
 		w: w, refs: map[actors.Ref]string{}, dead: map[*actors.PID]bool{}, seqs: map[*actors.PID]int{}, links: map[*actors.PID]*linkStory{},
@@ -164,7 +163,7 @@ func (c *diaryChecker) exit(e actors.Exit) {
 	s.open = false
 }
 
-// finish checks that a surviving process has heard everything.
+// finish checks that a surviving process has received all its signals.
 func (c *diaryChecker) finish() {
 	for _, state := range c.refs {
 		c.must(state != "held", "a Down is missing")

@@ -19,8 +19,7 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// Each test here takes one rule of doc.go and lets everybody who could break it act at the same moment, again and
-// again. Yields vary the timing, never sleeps.
+// Each test here stresses one rule of doc.go by racing all the operations that could break it. Yields vary the timing, never sleeps.
 
 // attacks is the number of rounds per rule.
 var attacks = flag.Int("attacks", 60, "how often each rule for processes is attacked")
@@ -49,7 +48,7 @@ func yields(n int) {
 	}
 }
 
-// calm waits until the dead have finished their exits and left their callbacks.
+// calm waits until dead processes have finished their exits and left their callbacks.
 func calm(t *testing.T, sys *actors.System, alive int) {
 	t.Helper()
 	actortest.Eventually(t, func() bool { return sys.Enrolled() == alive && sys.Lingering() == 0 })
@@ -59,7 +58,7 @@ func finalWorld() world {
 	return world{reason: (*actors.PID).Reason, confirmed: func(*actors.PID) int { return 0 }}
 }
 
-// keepingDiary is a process that traps exits and records what it hears.
+// keepingDiary is a process that traps exits and records the signals that it receives.
 type keepingDiary struct {
 	actors.Base
 	diary []any
@@ -351,7 +350,7 @@ func TestSignalOrderUnderStress(t *testing.T) {
 	}
 }
 
-// After Kill has returned, the process handles nothing more than what it is in the middle of.
+// After Kill has returned, the process only finishes its current callback.
 func TestAKilledProcessHandlesNoMoreMessages(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
@@ -375,7 +374,7 @@ func TestAKilledProcessHandlesNoMoreMessages(t *testing.T) {
 	}
 }
 
-// Whoever hears of a death, by whatever means, finds the name free, or taken by another who heard too.
+// Any process that learns of a death finds the name free, unless another such process has taken it.
 func TestNameRegistrationUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {

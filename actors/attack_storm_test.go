@@ -24,8 +24,7 @@ import (
 var storms = flag.Uint64("storms", 3, "how many storms TestStorm lets blow")
 
 // Hundreds of processes link, unlink, monitor, demonitor, signal, request, arm timers, start others and die in every
-// way, while goroutines kill, stop and call them. Afterwards every diary is consistent, the survivors have heard
-// everything, every call has had its own outcome, and nothing leaks.
+// way, while goroutines kill, stop and call them. Afterwards every history is consistent, the survivors have received every signal, every call has had its own outcome, and nothing leaks.
 func TestStorm(t *testing.T) {
 	long.Only(t)
 	for seed := range *storms {
@@ -41,7 +40,7 @@ func TestStorm(t *testing.T) {
 
 const (
 	stormSlots    = 48
-	stormSurvivor = 6 // they harm nobody, and nobody may harm them
+	stormSurvivor = 6 // these must survive, and don't kill others
 )
 
 type storm struct {
@@ -360,7 +359,7 @@ type helped struct{}
 // peer picks any process, dead or alive.
 func (p *stormer) peer() *actors.PID { return p.storm.slots[p.rng.IntN(stormSlots)].Load() }
 
-// act does one random thing: one that is safe for survivors, or else a dangerous one.
+// act performs a random operation, which may or may not be safe for survivors.
 func (p *stormer) act(c *actors.Context) error {
 	peer := p.peer()
 	if peer == nil || peer == p.pid {
@@ -435,7 +434,7 @@ func (p *stormer) timer(c *actors.Context) {
 	}
 }
 
-// dare does something that may be fatal.
+// dare performs an operation that may kill the process.
 func (p *stormer) dare(c *actors.Context, peer *actors.PID) error {
 	switch p.rng.IntN(6) {
 	case 0:

@@ -185,7 +185,7 @@ func (k *call) await(ctx context.Context, callerDied <-chan struct{}) (any, erro
 	return k.value, k.err
 }
 
-// watch adds w to those told of p's death. It returns false if p is dead.
+// watch registers w to be notified of p's death. It returns false if p is dead.
 func (p *PID) watch(n *node[watcher], w watcher) bool {
 	if p == nil {
 		return false
@@ -420,7 +420,7 @@ type Collection struct {
 	mu      sync.Mutex
 	pending list[*Pending] // no outcome yet
 	arrived list[*Pending] // have an outcome that was not received yet
-	wake    chan struct{}  // has an element if something has arrived since the last look
+	wake    chan struct{}  // signalled if an outcome has arrived since the last check
 	sys     *System        // the system of the first request
 }
 

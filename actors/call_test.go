@@ -70,7 +70,7 @@ func TestCall(t *testing.T) {
 	require.NoError(t, none)
 }
 
-// A call fails with the callee's exit reason. As in OTP, an orderly one is wrapped.
+// A call fails with the callee's exit reason. As in OTP, an orderly exit reason is wrapped.
 func TestCallFailsWithTheExitReason(t *testing.T) {
 	sys := newSystem(t)
 	for _, reason := range []error{actors.Shutdown, actors.ShutdownWith(errBoom), errBoom, actors.Killed} {

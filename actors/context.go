@@ -143,7 +143,7 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 // Timer is a handle on a delayed message that a process has scheduled for itself with [Context.SendAfter]. The zero value means no timer.
 type Timer struct{ t *timer }
 
-// timer is one such message. Whether it is handled depends on this object alone, so no generation counter is needed.
+// timer is a message that is scheduled for later delivery. Whether it is handled depends on this object alone, so no generation counter is needed.
 type timer struct {
 	p       *PID
 	msg     any

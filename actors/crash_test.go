@@ -59,7 +59,7 @@ func TestCrashesAreLogged(t *testing.T) {
 	require.Contains(t, out.String(), " lingering=true\n")
 	out.Reset()
 
-	// Base logs what it drops.
+	// Base logs the messages that it drops.
 	pid, err = sys.Start(t.Context(), struct{ actors.Base }{}, actors.WithName("base"))
 	require.NoError(t, err)
 	pid.Cast(7)
@@ -69,7 +69,7 @@ func TestCrashesAreLogged(t *testing.T) {
 	require.Equal(t, 1, strings.Count(out.String(), "msg=unexpected_message process=base part=process type=string"))
 }
 
-// revealing is a message, and a process, that decides what may be shown of it.
+// revealing is a message and a process that controls how it is logged.
 type revealing struct {
 	actors.Base
 	pin   string

@@ -21,7 +21,7 @@ func (p *PID) exit(reason error) {
 	}
 }
 
-// markDead is step 1 of exit. Called with p.mu held. If it returns true, the caller must call bury.
+// markDead is step 1 of exit. Called with p.mu held. If it returns true, the caller must call finishExits.
 func (p *PID) markDead(reason error) bool {
 	for {
 		old := p.state.Load()
@@ -135,7 +135,7 @@ func signal(from, to *PID, reason error) {
 	}
 }
 
-// hear handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the caller must call bury. Killed is an
+// hear handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the caller must call finishExits. Killed is an
 // ordinary reason here: linked processes receive it when a process is killed.
 func (p *PID) hear(from *PID, reason error) bool {
 	switch {
@@ -210,7 +210,7 @@ func (k *link) node(p *PID) *node[*link] {
 	return &k.bNode
 }
 
-// cut is called while burying p, after p's end was removed. If the other end is still there, it is removed and, unless
+// cut is called while p's exit is completed, after p's end was removed. If the other end is still there, it is removed and, unless
 // silently is set, the peer gets the exit signal. It returns true if the peer died of that and must be buried.
 func (k *link) cut(p *PID, silently bool) bool {
 	peer := k.peer(p)
@@ -288,7 +288,7 @@ func (c *Context) Unlink(pid *PID) {
 	lockPair(p, pid)
 	defer unlockPair(p, pid)
 	if !p.Alive() {
-		return // the remaining links still have to be told
+		return // the remaining links still have to be notified
 	}
 	if k := linkBetween(p, pid); k != nil {
 		p.links.remove(k.node(p))

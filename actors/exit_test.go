@@ -34,7 +34,7 @@ func TestReasons(t *testing.T) {
 type callbacks struct {
 	actors.Base
 	call, cast, info, terminate func() error
-	told                        chan error // what Terminate was told
+	told                        chan error // the reason passed to Terminate
 }
 
 func run(f func() error) error {
@@ -305,7 +305,7 @@ func TestParentsDeath(t *testing.T) {
 	child.Expect(t, actortest.Terminated{Reason: actors.Killed})
 }
 
-// hearer monitors the processes it is given and does something when one dies.
+// hearer monitors the processes it is given and runs a callback when one dies.
 type hearer struct {
 	actors.Base
 	on func()

@@ -11,7 +11,7 @@ type inbox struct {
 	mu     sync.Mutex
 	in     []item
 	taken  int  // size of the batch being handled
-	awake  bool // a wake-up is on its way, or the process will look again before it becomes idle
+	awake  bool // a wake-up is on its way, or the process will check again before it becomes idle
 	closed bool
 }
 

@@ -153,7 +153,7 @@ func TestLinkToADyingProcess(t *testing.T) {
 	require.Empty(t, heard)
 }
 
-// hearing traps exits and passes on what it hears.
+// hearing traps exits and forwards the messages that it receives.
 type hearing struct {
 	Base
 	heard chan any
@@ -277,7 +277,7 @@ func (acting) HandleCall(c *Context, from From, msg any) error {
 	return nil
 }
 
-// A dead process keeps no references to what it worked with.
+// A dead process keeps no references to its state or messages.
 func TestDeadProcessesReleaseTheirMemory(t *testing.T) {
 	s := NewSystem(Options{})
 	for _, end := range []func(*PID){

@@ -34,9 +34,8 @@ func TestLinkedProcessesDieTogether(t *testing.T) {
 	}
 }
 
-// A dying process tells those it started before it tells its own parent, whichever was linked first. Otherwise a
-// supervisor that restarts it would find them still alive and holding their names. Here all of them die of it, in the
-// order in which they are told.
+// A dying process notifies its children before its parent, regardless of the order of the links. Otherwise a
+// supervisor that restarts it would find them still alive and holding their names. Here the signal kills all of them, in the order in which they are notified.
 func TestChildrenAreNotifiedBeforeTheParent(t *testing.T) {
 	sys := newSystem(t)
 	_, top := start(t, sys, false)

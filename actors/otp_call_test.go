@@ -179,7 +179,7 @@ func TestOTP_send_request(t *testing.T) {
 		require.Equal(t, "ok", v)
 		require.Same(t, pid, k.PID())
 
-		// A timeout of zero, one that is too short, and one that is not.
+		// Three timeouts: zero, too short, and long enough.
 		k = send(pid, delayed(time.Second, "delayed"))
 		_, done, err := k.Check()
 		require.False(t, done)
@@ -329,7 +329,7 @@ func TestOTP_send_request_wait_reqid_collection(t *testing.T) {
 	})
 }
 
-// Check takes an outcome if there is one. OTP's takes the messages of the mailbox one by one; here outcomes are not
+// Check takes an outcome if there is one. OTP's version takes the messages of the mailbox one by one; here outcomes are not
 // messages.
 func TestOTP_send_request_check_reqid_collection(t *testing.T) {
 	outcomes(t, func(all *actors.Collection) (actors.Outcome, error) {

@@ -18,7 +18,7 @@ import (
 // secret is in the state of a safe, in its messages and in its reasons. It must never show.
 const secret = "swordfish"
 
-// safe is a server that decides what may be shown of it.
+// safe is a server that redacts its own status.
 type safe struct {
 	*server
 	pin    string
@@ -227,7 +227,7 @@ func TestOTP_format_all_status(t *testing.T) {
 	require.Equal(t, secret, given[1].Message.(order).PIN)
 	require.Same(t, errBoom, given[1].Reason)
 
-	// What the formatter removes is not shown.
+	// Data that the formatter removes is not shown.
 	line = dies(t, newSafe(func(*safe, actors.Status) actors.Status { return actors.Status{} }), secretReason)
 	require.NotContains(t, line, "err=")
 	require.NotContains(t, line, "message=")

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// A server is ready when its start returns, and keeps its name until it ends. Its starter hears of the end exactly what
+// A server is ready when its start returns, and keeps its name until it ends. Its starter gets exactly the exit notification that
 // the start function promises. A start that fails returns the reason and leaves no message.
 func TestOTP_start(t *testing.T) {
 	for _, way := range starts {

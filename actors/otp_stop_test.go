@@ -55,7 +55,7 @@ func TestOTP_stop3_StopWithAnEndedContextDoesNothing(t *testing.T) {
 	stopped(t, func() *actors.PID { return pid }, probe, nil, actors.Normal)
 }
 
-// Stop by registered name; the second time nobody has it.
+// Stop by registered name; the second time the name is not registered.
 func TestOTP_stop4_AProcessIsStoppedByName(t *testing.T) {
 	sys := newSystem(t)
 	probe, _ := start(t, sys, false, actors.WithName("to_stop"))

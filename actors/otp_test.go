@@ -109,8 +109,7 @@ func started(t testing.TB, pid *actors.PID) {
 	require.Equal(t, "ok", v)
 }
 
-// starting is one of the functions that start a process, from a process where there is one. end says what that process
-// must hear of the death.
+// starting is one of the functions that start a process, from a process where there is one. end is the exit notification that this process must get.
 type starting struct {
 	name  string
 	start func(t testing.TB, starter *actors.PID, impl actors.Process, opts ...actors.StartOption) (*actors.PID, actors.Ref, error)

@@ -26,8 +26,7 @@ type PID struct {
 	// foreign is the same value as impl if the process wraps an actor. Unlike impl, it may be read by any goroutine.
 	foreign *foreign
 
-	// impl and context belong to the goroutine that runs the callbacks. If none is running, the goroutine that buries
-	// the process clears them.
+	// impl and context belong to the goroutine that runs the callbacks. If none is running, the goroutine that completes the process's exit clears them.
 	impl    Process
 	context Context
 

@@ -88,7 +88,7 @@ func (s *System) bridged() *bridge {
 	return s.bridge.Load()
 }
 
-// discreet keeps the content of messages out of what Proto.Actor logs, because it may be secret.
+// discreet keeps the content of messages out of Proto.Actor's log, because it may be secret.
 type discreet struct{ slog.Handler }
 
 func (h discreet) Handle(ctx context.Context, record slog.Record) error {

@@ -35,7 +35,7 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	return nil
 }
 
-// shared is what all systems in one ActorSystem have in common. It lives in the registry, so that there is no global state.
+// shared is the state that all systems in one ActorSystem share. It lives in the registry, so that there is no global state.
 type shared struct {
 	system *actor.ActorSystem
 	lastID atomic.Uint64

@@ -15,8 +15,7 @@ import (
 //
 // Starting the process blocks until the actor has handled its Started message. Proto.Actor never restarts the actor. Any panic, including one in
 // Started, Stopping or Stopped, stops the actor and becomes the exit reason, as a [*PanicError]. If the actor stops itself, the reason is [Normal].
-// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual. What it
-// sends to its Parent becomes a dead letter.
+// Stopping the process sends the actor Poison, and killing the process sends it Stop. The actor supervises its own children as usual. Messages to its Parent become dead letters.
 //
 // Messages that are sent through Proto.Actor reach the actor unchanged. A call to the process reaches it as a request, and fails if the actor
 // responds with an error. When the actor stops, the messages in its mailbox and its stash become dead letters. Requests in the mailbox get the
@@ -49,7 +48,7 @@ type foreign struct {
 	// started and stopped are closed by the actor's goroutine.
 	started, stopped   chan struct{}
 	starting, stopping sync.Once
-	// failure is the actor's first panic, and told the reason for which it was first told to stop.
+	// failure is the actor's first panic. stopReason is the reason of the first request to stop it.
 	failure, told atomic.Pointer[error]
 	failedToStart atomic.Bool
 	// calls has a receiver for each call that waits for a response, keyed by the call's node in the watcher list.
@@ -150,7 +149,7 @@ func (f *foreign) fail(failure *actor.Failure) {
 		reason = NewPanicError(failure.Reason)
 	}
 	if f.failure.CompareAndSwap(nil, &reason) {
-		f.shared.record(failure.Who.Id, reason) // for those who watch the actor itself
+		f.shared.record(failure.Who.Id, reason) // for watchers of the actor itself
 	}
 	select {
 	case <-f.started:

@@ -384,7 +384,7 @@ func TestOurActorSystemLogsDeadLettersWithoutTheirContent(t *testing.T) {
 	})
 }
 
-// blocked is an asker that takes no answer until it is closed.
+// blocked is a requester that accepts no answer until it is closed.
 type blocked chan struct{}
 
 func (b blocked) SendUserMessage(*actor.PID, any) { <-b }

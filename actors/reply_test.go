@@ -80,8 +80,7 @@ func TestReplyLastWaitsForTheExit(t *testing.T) {
 	require.ErrorIs(t, err, actors.Killed)
 }
 
-// The last reply may belong to a call of another process, which lives on. If the process that owes it is killed before
-// Terminate, nobody is told that Terminate has run.
+// The last reply may belong to a call of another process, which lives on. If the process that owes the reply is killed before Terminate, no caller is told that Terminate has run.
 func TestReplyLastToTheCallerOfAnotherProcess(t *testing.T) {
 	for name, kill := range map[string]bool{"killed": true, "not killed": false} {
 		t.Run(name, func(t *testing.T) {

@@ -26,7 +26,7 @@ type Status struct {
 	Err error
 }
 
-// StatusFormatter is implemented by a process that decides what others may see of it (OTP's format_status). FormatStatus is called between two
+// StatusFormatter is implemented by a process that controls how its state is shown (OTP's format_status). FormatStatus is called between two
 // callbacks for GetStatus, and after the last callback for the crash report. It fills in State, which starts out empty, and may change Message and
 // Reason. It changes only what is shown, not what happens. Others read State while the process continues, so State must be a copy. If FormatStatus
 // panics, State, Message and Reason are all hidden.
@@ -101,7 +101,7 @@ func (p *PID) handleDebug(r *debugRequest) {
 	}
 }
 
-// contained runs a user's function that looks at a process. Whatever goes wrong in it is an error and does not end the
+// contained runs a user's function that looks at a process. A failure in the function is returned as an error, and does not end the
 // process. It needs a goroutine of its own, because nothing else stops a runtime.Goexit.
 func contained(f func()) (err error) {
 	done := make(chan struct{})

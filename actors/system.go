@@ -13,7 +13,7 @@ import (
 
 // A process has one of Proto.Actor's mailboxes, which runs its callbacks one after the other in a goroutine while there is
 // work. It is not spawned as an actor: an actor's context, parent, children, watchers, lifecycle messages and restarts cannot
-// express Erlang's rules. The files proto*.go make it look like one from outside.
+// express Erlang's rules. The files proto*.go make a process look like an actor from outside.
 
 // Dispatcher runs the mailboxes of a system. Schedule must return before fn runs: senders call it with locks held.
 // Throughput is the number of messages after which a mailbox yields.
@@ -389,7 +389,7 @@ func (h helperID) Value(key any) any {
 	return h.Context.Value(key)
 }
 
-// waiterOf identifies who waits with ctx.
+// waiterOf identifies the process that waits with ctx.
 func waiterOf(ctx context.Context) uint64 {
 	if p := callerOf(ctx); p != nil {
 		return p.id

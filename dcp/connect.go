@@ -192,7 +192,7 @@ func (k *connecting) failed(c *actors.Context, err error) {
 	k.pause, k.waiting = c.SendAfter(wait, retryConnect{}), true
 }
 
-// retry ends the pause, if there is one.
+// retry cuts the current backoff short, if any.
 func (k *connecting) retry(c *actors.Context, r retryConnect) {
 	if r.hurry {
 		k.attempts = 0

@@ -204,7 +204,7 @@ func (p *consumerConn) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// report tells the replicator about a crash. This process exits when the replicator has told others, because a rebalance that fails need not
+// report tells the replicator about a crash. This process exits when the replicator has published the crash, because a rebalance that fails need not
 // wait until everything here is closed. Until then nothing is decided, so the relay passes no frame that needs a decision. If the replicator
 // has died, its supervisor ends this process.
 func (p *consumerConn) report(c *actors.Context) {

@@ -642,7 +642,7 @@ func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay
 	return relay.Pass
 }
 
-// maxRollbacks is how many rollbacks of one add count as progress. Engines need one, or one for each entry of their
+// maxRollbacks is how many rollbacks of one add count as progress. Engines need one rollback, or one for each entry of their
 // failover logs. More than that is a loop.
 const maxRollbacks = 25
 
@@ -875,7 +875,7 @@ func (m *consumerMachine) awaits() bool {
 	return (len(m.pending) > 0 || len(m.waitingForOpaque) > 0) && m.phase != phaseCrashed
 }
 
-// sockets is what a tick needs to know about the relay.
+// sockets is the view of the relay that a tick needs.
 type sockets interface {
 	// progress returns a number that grows with the connection's CONTROL frames and the vbucket's stream frames.
 	progress(vb uint16) uint64

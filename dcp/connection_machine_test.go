@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// script plays the two engines and a caller for one machine, and records what comes out.
+// script plays the two engines and a caller for one machine, and records the effects.
 type script struct {
 	t       *testing.T
 	m       *consumerMachine
@@ -31,7 +31,7 @@ type script struct {
 	seen    map[uint16]uint64
 	stuck   map[relay.Side]bool
 	told    func(RawEffect)
-	// states are those that the machine has told of.
+	// states are the states that the machine has reported.
 	states map[uint16]streamState
 }
 
@@ -404,7 +404,7 @@ func TestAStreamThatForbidsRollbackIsRefusedIfItNeedsOne(t *testing.T) {
 	assert.Equal(t, []uint16{7}, s.m.streams())
 }
 
-// The copies are compared after a refusal. If the producer is killed after that, it comes back with less than what was compared.
+// The copies are compared after a refusal. If the producer is killed after that, it comes back with less data than it had at the comparison.
 func TestARollbackIsAllowedOnlyOverTheConnectionThatRefusedIt(t *testing.T) {
 	s := newScript(t)
 	for _, allowed := range []bool{false, true} {
@@ -427,7 +427,7 @@ func TestARollbackIsAllowedOnlyOverTheConnectionThatRefusedIt(t *testing.T) {
 	}
 }
 
-// The producer was killed after its replica had caught up, and would have that follow it before it takes over.
+// The producer was killed after its replica had caught up, and would make the replica roll back before the takeover.
 func TestATakeoverThatForbidsRollbackNeverRollsBack(t *testing.T) {
 	s := newScript(t)
 	call := s.request(streamChange{VB: 7, Kind: opClose}, streamChange{VB: 7, Kind: opResumeTakeover})
@@ -547,8 +547,7 @@ func TestStarvedOperationsGoOnWhenOpaquesFreeUp(t *testing.T) {
 	s.unanswered(id)
 }
 
-// A close needs two opaques. If only one is free it must not take it, or several closes could block each other for
-// good.
+// A close needs two opaques. If only one opaque is free, a close must not take it, or several closes could deadlock.
 func TestAQueuedCloseAllocatesNoOpaques(t *testing.T) {
 	s := newScript(t)
 	s.live(7, 1) // its first opaque is free again a second before the others

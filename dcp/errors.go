@@ -16,7 +16,7 @@ var (
 	ErrSuperseded = errors.New("superseded by a newer epoch")
 	// ErrSuspended is returned by calls that had not reached a node when [Manager.Suspend] was called, and by new calls until [Manager.Continue] is
 	// called.
-	ErrSuspended = errors.New("dropped before it began: its caller is gone")
+	ErrSuspended = errors.New("dropped before it started, because its caller has disconnected")
 	// ErrShut is returned by calls made during or after a planned stop.
 	ErrShut = errors.New("replication was shut down")
 	// ErrSocketClosed means that a peer closed its socket.
@@ -95,7 +95,7 @@ type TakeoversLeftError struct {
 }
 
 func (e *TakeoversLeftError) Error() string {
-	return fmt.Sprintf("takeovers may go on over %s: %v", strings.Join(e.Names, ", "), e.Err)
+	return fmt.Sprintf("takeovers may still be running on %s: %v", strings.Join(e.Names, ", "), e.Err)
 }
 
 func (e *TakeoversLeftError) Unwrap() error { return e.Err }

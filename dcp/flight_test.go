@@ -69,8 +69,7 @@ func TestFlightLines(t *testing.T) {
 	}, lines)
 }
 
-// Only the header and one number, whose meaning depends on the opcode, are recorded. Whatever else is in the frame must
-// not change the record.
+// Only the header and one number, whose meaning depends on the opcode, are recorded. The rest of the frame must not affect the record.
 func TestFlightRecorderStoresNoBodies(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(name string, most int) []byte { return rapid.SliceOfN(rapid.Byte(), 0, most).Draw(t, name) }
@@ -215,7 +214,7 @@ func BenchmarkFlight(b *testing.B) {
 	}
 }
 
-// The change of the connection's phase is recorded before what follows from it.
+// The change of the connection's phase is recorded before its consequences.
 func TestFlightRecorderShowsWhyStreamsClose(t *testing.T) {
 	p := newConsumerConn(&replicationEnv{log: slog.New(slog.DiscardHandler), meter: newReplicationMeter()})
 	p.flight, p.machine.changed = newFlightRecorder(16, flightStart), p.changed

@@ -139,7 +139,7 @@ func (m *Manager) ask(ctx context.Context, msg any) (any, error) {
 }
 
 // Prepare begins a new epoch. Pending calls of lower epochs fail with [ErrSuperseded] at once, and Prepare returns when none of their requests is in
-// flight. To get there, it resets connections that still have unfinished work after Limits.Grace, and it fences failed takeovers. If fencing is
+// flight. To that end, it resets connections that still have unfinished work after Limits.Grace, and it fences failed takeovers. If fencing is
 // impossible, Prepare fails with [UnfencedError], and no vbucket states may be set on this node until a later Prepare succeeds.
 //
 // The first Prepare also closes connections left by an earlier manager, and fails if it can't. An epoch lower than the highest one requested so far

@@ -11,8 +11,7 @@ import (
 
 var n1 = replicationKey{producer: "n1"}
 
-// desk plays the callers and the replications for a manager machine. Its methods named after requests and news pass them on, with
-// whatever the machine does about them.
+// desk plays the callers and the replications for a manager machine. Its methods forward requests and events to the machine, and collect the effects.
 type desk struct {
 	t       *testing.T
 	m       *managerMachine
@@ -145,7 +144,7 @@ func (d *desk) replicatorAnswer(errs map[uint16]error, err error) callReplicator
 	return call
 }
 
-// done answers the oldest call, with which everything that a request asked for is there.
+// done answers the oldest call, which completes its request.
 func (d *desk) done(id callID) {
 	d.t.Helper()
 	d.replicatorAnswer(nil, nil)
@@ -267,7 +266,7 @@ func (d *desk) seek(found bool) {
 	d.perform()
 }
 
-// lookAgain lets the engine say so until the deadline has passed.
+// lookAgain repeats the engine's refusal until the deadline has passed.
 func (d *desk) lookAgain() {
 	for range 2 * d.m.limits.Close / existsRetry {
 		d.pass(existsRetry)

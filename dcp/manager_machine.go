@@ -253,7 +253,7 @@ type replica struct {
 	failures  int
 	notBefore time.Time
 	// exists is when the engine first refused a stream because it already has one, though none of our replications
-	// does. While blocked, we look for whoever holds it.
+	// does. While blocked, we search for the connection that holds the stream.
 	exists  time.Time
 	blocked bool
 	// held is the rollback that was refused when the stream was to be restored. The stream stays closed until a caller requests it. compared means that a
@@ -296,7 +296,7 @@ func (m *managerMachine) replica(vb uint16) *replica {
 	return r
 }
 
-// dropIfIdle forgets a vbucket with nothing desired and nothing known.
+// dropIfIdle forgets a vbucket that has no desired producer and no other state.
 func (m *managerMachine) dropIfIdle(r *replica) {
 	if r.desired == "" && !r.has && r.work == nil && r.next == nil {
 		delete(m.replicas, r.vb)
@@ -501,7 +501,7 @@ func refusedClose(err error) *StreamStatusError {
 	return nil
 }
 
-// finish settles a work item. If it failed, the desired producer is what it was before the request.
+// finish settles a work item. If it failed, the desired producer reverts to its value before the request.
 func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	r := w.replica
 	r.work = nil
@@ -622,7 +622,7 @@ func (m *managerMachine) notRestored(w *work, err error, now time.Time) {
 	var refused *RollbackRefused
 	switch {
 	case errors.As(err, &refused):
-		// It stays closed until somebody who has compared the copies asks for it.
+		// It stays closed until a caller that has compared the copies asks for it.
 		r.held = refused
 		m.emit(publishManager{StreamHeld{Link: m.replicationOf(m.key(r.desired, r.vb)), VB: r.vb, Seqno: refused.Seqno, At: now}})
 	case existsAlready(err):
@@ -729,7 +729,7 @@ type unfenced struct {
 	asked bool
 }
 
-// staleConnections says what has become of the connections of an earlier manager.
+// staleConnections is the state of the connections of an earlier manager.
 type staleConnections uint8
 
 const (
@@ -884,7 +884,7 @@ func (m *managerMachine) lastIncarnation(key replicationKey) uint64 {
 	return 1
 }
 
-// fenceAll starts whatever must be done before an epoch can be prepared, if one is waiting for that.
+// fenceAll starts the fences that a pending prepare is waiting for.
 func (m *managerMachine) fenceAll() {
 	if len(m.prepares) == 0 {
 		return

@@ -19,7 +19,7 @@ const (
 	restingTickEvery = time.Second
 )
 
-// managerProcess carries out what the manager machine decides. It never blocks on a node or a supervisor.
+// managerProcess carries out the manager machine's effects. It never blocks on a node or a supervisor.
 type managerProcess struct {
 	actors.Base
 	opts         Options
@@ -41,14 +41,14 @@ type managerProcess struct {
 type (
 	// request makes the machine answer a call.
 	request func(p *managerProcess, id callID, now time.Time)
-	// notice tells the machine something. It has no answer.
+	// notice is a one-way message to the machine. It has no answer.
 	notice func(m *managerMachine, now time.Time)
 
 	statusRequest struct{}
 	managerTick   struct{}
 )
 
-// outcome is what remains to be done in the mailbox after work outside it.
+// outcome is the continuation of background work. It runs in the process's mailbox.
 type outcome func(now time.Time)
 
 func newManagerProcess(opts Options, replications *actors.PID, metrics *metrics, traffic *traffic) *managerProcess {
@@ -198,7 +198,7 @@ func wrapFence(err error) error {
 	return fmt.Errorf("fence: %w", err)
 }
 
-// replyOf returns a replicator's answer. If it died instead, nobody knows how far the call got.
+// replyOf returns a replicator's answer. If it died instead, the outcome of the call is unknown.
 func (p *managerProcess) replyOf(key replicationKey, msg actors.Response) streamsReply {
 	reply, ok := msg.Value.(streamsReply)
 	switch {

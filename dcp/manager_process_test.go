@@ -80,7 +80,7 @@ func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
 }
 
 // An engine that was restarted has old durable writes in its actives, and commits them as soon as a replica acknowledges
-// them. Whoever lets clients in has compared the copies before.
+// them. Clients are only admitted after the copies have been compared.
 func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
@@ -107,8 +107,7 @@ func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 	})
 }
 
-// Frames of its stream count as progress and may never stop. The caller gets an answer all the same. Nobody knows what
-// became of the connection's streams, so it is replaced.
+// Frames of its stream count as progress and may never stop. The caller gets an answer all the same. The state of the connection's streams is unknown, so it is replaced.
 func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
 	onStage(t, func(s *stage) { s.limit = 4 * time.Hour }, func(s *stage) {
 		s.up(0)
@@ -158,7 +157,7 @@ func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
 	})
 }
 
-// When a replication gives up, its replicator is shut down. Callers must still hear what crashed the connections.
+// When a replication gives up, its replicator is shut down. Callers must still get the cause of the crash.
 func TestACallToAFailedReplicationReturnsTheLastCrash(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.nodes["n1"].on(mcbp.OpDCPOpen, silent)

@@ -15,7 +15,7 @@ import (
 )
 
 // site is a manager machine with everything around it: callers of several epochs, replications that start, connect,
-// crash, give up and stop, and an engine with streams. It keeps its own record of what must hold.
+// crash, give up and stop, and an engine with streams. It keeps its own model of the expected state.
 type site struct {
 	t   *rapid.T
 	m   *managerMachine
@@ -71,7 +71,7 @@ func newSite(t *rapid.T) *site {
 	return s
 }
 
-// event makes something happen that is not a request. A vbucket's desired producer may only stay, or go back to what it
+// event delivers an event that is not a request. A vbucket's desired producer may only stay, or go back to what it
 // was before the current request, or become what the next one asks for.
 func (s *site) event(f func()) {
 	may := map[uint16][]string{}
@@ -183,7 +183,7 @@ func (s *site) byName(key replicationKey, byName bool) {
 	require.Equal(s.t, r == nil || r.phase == replicationStopping, byName)
 }
 
-// sent checks what the manager asks an engine for on its own.
+// sent checks the requests that the manager sends to an engine on its own.
 func (s *site) sent(call callReplicator) {
 	for _, w := range s.m.sent[call.id].works {
 		if !w.own {
@@ -290,10 +290,10 @@ func (s *site) request() {
 	}
 }
 
-// own records who is at work, if the request is accepted.
+// own records the vbucket's owner, if the request is accepted.
 func (s *site) own(id callID, owner string, vbs []uint16, f func()) {
 	before := len(s.m.out)
-	// The owner counts from the moment of the request, whatever comes of it.
+	// The owner counts from the moment of the request, regardless of its outcome.
 	old := maps.Clone(s.owners)
 	for _, vb := range vbs {
 		delete(s.owners, vb)
@@ -326,7 +326,7 @@ func (s *site) prepare(raise uint64) {
 	s.event(func() { s.m.prepare(s.ids, epoch, s.now) })
 }
 
-// suspend ends everything that no node has heard of.
+// suspend ends all work that has not been sent to a node.
 func (s *site) suspend() {
 	s.event(func() { s.m.suspend(s.now) })
 	for key, r := range s.replications {
@@ -522,7 +522,7 @@ func (s *site) answer(key replicationKey, r *siteReplication, outcome func(vb ui
 		case change.Kind == opClose && err == nil:
 			delete(s.streams, change.VB)
 		case change.Kind == opClose:
-			gone := errors.Is(err, mcbp.StatusKeyExists) // whatever the one says, the other one has closed it
+			gone := errors.Is(err, mcbp.StatusKeyExists) // the other node has closed the stream, regardless of this answer
 			if gone {
 				delete(s.streams, change.VB)
 			}
@@ -564,7 +564,7 @@ func (s *site) outcome(err error) {
 	s.event(func() { f(err) })
 }
 
-// settle lets everything come to a good end.
+// settle lets all pending operations succeed.
 func (s *site) settle() {
 	for range 60 {
 		for _, key := range slices.SortedFunc(maps.Keys(s.replications), compareKeys) {

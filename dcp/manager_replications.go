@@ -123,7 +123,7 @@ func (m *managerMachine) replicationStarted(key replicationKey) {
 	}
 }
 
-// releaseHeld sends what was waiting for the replication to run.
+// releaseHeld sends the calls that were waiting for the replication to run.
 func (m *managerMachine) releaseHeld(s *replicationState) {
 	for _, call := range s.held {
 		m.emit(call)
@@ -464,7 +464,7 @@ func (m *managerMachine) rebuildOutdated() {
 	if m.rebuilding != (replicationKey{}) || len(m.prepares) > 0 {
 		return
 	}
-	var busy map[replicationKey]bool // those with vbuckets that somebody is working on
+	var busy map[replicationKey]bool // replications with operations in progress
 	for _, s := range m.sortedReplications() {
 		if !s.outdated || s.phase != replicationUp || s.backlog > 0 {
 			continue
@@ -516,7 +516,7 @@ func (m *managerMachine) silent(node string, reason error) {
 	})
 }
 
-// returned retries what has been waiting for a node that can be reached again. Vbuckets that crashed a connection stay
+// returned retries the work that was waiting for a node that can be reached again. Vbuckets that crashed a connection stay
 // quarantined, but are tried soon.
 func (m *managerMachine) returned(node string, now time.Time) {
 	if m.stop.asked {
@@ -542,7 +542,7 @@ func (m *managerMachine) returned(node string, now time.Time) {
 const (
 	// existsRetry is the pause before trying again when the engine says that it already has the stream.
 	existsRetry = 250 * time.Millisecond
-	// A connection that its peer closes within disconnectedWithin of its OPEN may have lost its name to somebody else.
+	// A connection that its peer closes within disconnectedWithin of its OPEN may have lost its name to another connection.
 	// After nameInUseDisconnects of these in a row we wait for rivalPause and ask the peer. By then an engine has
 	// forgotten our own connections, and a rival is back.
 	disconnectedWithin   = time.Second
@@ -565,7 +565,7 @@ func existsAlready(err error) bool {
 }
 
 // retryExisting schedules the next attempt in that case. The other stream may be left over from an earlier connection
-// and about to end. If it outlasts the deadline, whoever holds it is looked for and disconnected.
+// and about to end. If it outlasts the deadline, the connection that holds it is found and disconnected.
 func (m *managerMachine) retryExisting(r *replica, now time.Time) {
 	if r.exists.IsZero() {
 		r.exists = now
@@ -617,8 +617,7 @@ func (m *managerMachine) foreignNuked(ended int, err error, now time.Time) {
 
 // countDisconnect notices when a peer closes the replication's connections as soon as they are open. An engine does
 // that when somebody else opens a connection with the same name, and two managers that keep doing this to each other
-// replicate nothing. But a restarting engine does it too. So the replication is stopped, and the peer is asked whether
-// somebody has the name.
+// replicate nothing. But a restarting engine does it too. So the replication is stopped, and the peer is asked whether the name is still in use.
 func (m *managerMachine) countDisconnect(s *replicationState, reason error, now time.Time) {
 	if s.upAs != s.incarnation || !errors.Is(reason, ErrSocketClosed) || now.Sub(s.upSince) >= disconnectedWithin {
 		s.disconnects = 0

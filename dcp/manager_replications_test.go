@@ -31,7 +31,7 @@ func TestCallsAreHeldUntilTheReplicationHasStarted(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opAdd}}, d.changes())
 	d.done(call)
 
-	t.Run("also when its news are faster", func(t *testing.T) {
+	t.Run("also when its events arrive first", func(t *testing.T) {
 		d, _ := slowDesk(t)
 		d.up("n1", 1)
 		assert.Len(t, d.sent, 1)
@@ -86,7 +86,7 @@ func TestAReplicationThatIsNeededAgainWhileItStopsStartsAnew(t *testing.T) {
 		assert.Empty(t, d.started)
 		assert.Empty(t, d.m.status().Links)
 	})
-	t.Run("and late news of the old one say nothing", func(t *testing.T) {
+	t.Run("and late events of the old one are ignored", func(t *testing.T) {
 		d := stopping(t)
 		d.up("n1", 2)
 		d.crash(2, ErrSocketClosed)
@@ -491,7 +491,7 @@ func TestAStreamThatItsOwnerClosedDoesNotComeBackByItself(t *testing.T) {
 		d.apply(1, "", map[uint16]string{5: "n1"})
 		d.replicatorAnswer(nil, &ReplicationError{Err: &CrashError{Err: ErrSocketClosed}})
 		d.pass(0)
-		assert.Empty(t, d.sent, "its connections are gone before the news of it come")
+		assert.Empty(t, d.sent, "its connections are gone before the event arrives")
 		d.crash(1, ErrSocketClosed)
 		d.up("n1", 2)
 		assert.Equal(t, []streamChange{{VB: 5, Kind: opAdd}}, d.changes())
@@ -619,7 +619,7 @@ func TestSuspectStreamsAreRestoredOneAtATime(t *testing.T) {
 
 	d.apply(1, "", map[uint16]string{7: "n1"})
 	d.replicatorAnswer(nil, nil)
-	probed(7) // not beside something else
+	probed(7) // not concurrently with other work
 	d.replicatorAnswer(nil, nil)
 	probed(3)
 	d.apply(1, "", map[uint16]string{5: ""})
@@ -828,8 +828,7 @@ func TestAStreamIsGoneThoughItsCloseWasRefused(t *testing.T) {
 	}
 }
 
-// An engine that was killed comes back without its last writes. Opening streams from it would delete what its replicas
-// still have of them.
+// An engine that was killed comes back without its last writes. Opening streams from it would delete the changes that only its replicas still have.
 func TestAStreamThatComesBackByItselfRollsNothingBack(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5, 6)
@@ -854,7 +853,7 @@ func TestAStreamThatComesBackByItselfRollsNothingBack(t *testing.T) {
 	assert.Empty(t, d.m.status().Held)
 }
 
-// Somebody asks for the stream while it is being restored: whoever does has compared the copies.
+// A caller requests the stream while it is being restored, which implies that it has compared the copies.
 func TestAStreamThatIsOpenIsNotHeld(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 5)
@@ -867,7 +866,7 @@ func TestAStreamThatIsOpenIsNotHeld(t *testing.T) {
 	assert.Empty(t, d.m.status().Held)
 }
 
-// Whoever asked for a stream from one engine has not compared the copies with those of the next.
+// A comparison with one engine's copies is not valid for its successor.
 func TestAWantedStreamMayRollBackUntilItsProducerIsLost(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 6)
@@ -934,7 +933,7 @@ func TestAStreamThatIsResumedLaterRollsNothingBack(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opAdd}}, d.sent[0].changes, "the copies have been compared")
 }
 
-// What was compared before a stream is to be resumed does not count any more, not even when the manager tries again by itself.
+// Resuming a stream invalidates earlier comparisons, also for the manager's own retries.
 func TestARefusedRollbackDoesNotHappenLater(t *testing.T) {
 	d := newDesk(t)
 	d.live("n1", 6)
@@ -968,7 +967,7 @@ func TestAConnectionThatRefusedARollbackIsKept(t *testing.T) {
 	assert.Equal(t, []streamChange{{VB: 5, Kind: opRollBack}}, d.sent[0].changes)
 }
 
-// A frozen node keeps its sockets open. Without the news, this call would wait for Limits.Add.
+// A frozen node keeps its sockets open. Without the notification, this call would wait for Limits.Add.
 func TestCallsFailAtOnceWhenANodeFallsSilent(t *testing.T) {
 	for role, node := range map[string]string{RoleProducer: "n0", RoleConsumer: "n1"} {
 		t.Run(role, func(t *testing.T) {
@@ -1004,7 +1003,7 @@ func TestAReturningNodeIsTriedAtOnce(t *testing.T) {
 	for name, node := range map[string]string{"producer": "n0", "consumer": "n1"} {
 		t.Run(name, func(t *testing.T) {
 			onStage(t, nil, func(s *stage) {
-				s.nodes[node].on(mcbp.OpDCPOpen, refuse(mcbp.StatusNoAccess)) // so the pauses get long
+				s.nodes[node].on(mcbp.OpDCPOpen, refuse(mcbp.StatusNoAccess)) // so that the backoff grows
 				applied := s.in(func() error { return s.manager.Want(s.ctx, 1, map[uint16]string{0: "n0"}) })
 				require.NoError(t, next(s, applied))
 				virtually(time.Minute)

@@ -25,7 +25,7 @@ type Status struct {
 	// alive, even if it is otherwise unreachable: idle connections carry a NOOP about every second. A node is listed as
 	// long as it has a replication and has been heard from. The times never decrease.
 	Heard map[string]time.Time
-	// StreamRequests counts the streams that the manager has begun to open or restore, whatever came of them. As long as it stays the same, every
+	// StreamRequests counts the streams that the manager has begun to open or restore, successfully or not. As long as it stays the same, every
 	// copy gets its changes from one stream.
 	StreamRequests uint64
 	// VBucketRequests is that count for each vbucket. A vbucket is left out while one of its

@@ -82,7 +82,7 @@ func newMetrics(registerer prometheus.Registerer, bucket, consumer string, traff
 // label makes a name valid UTF-8, as Prometheus requires.
 func label(name string) string { return strings.ToValidUTF8(name, "�") }
 
-// register registers the metrics until the process ends. Without a registerer nobody sees them.
+// register registers the metrics until the process ends. Without a registerer, they are not exported.
 func (m *metrics) register(process context.Context) error {
 	if m.registerer == nil {
 		return nil
@@ -199,7 +199,7 @@ func addToCollector(m *metrics) (*collector, error) {
 			return c, nil
 		}
 	}
-	return nil, errors.New("it keeps a collector that was unregistered")
+	return nil, errors.New("the registerer still has a collector that was unregistered")
 }
 
 // add returns false if the collector has been unregistered.

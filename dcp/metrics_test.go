@@ -416,7 +416,7 @@ func TestMetricsNeedNoRegisterer(t *testing.T) {
 	end()
 }
 
-// A node may be down since before the manager was started. Then nobody could ask for its streams, but somebody has to be woken up.
+// A node may be down since before the manager was started. Its streams can't be requested then, but an alert must still fire.
 func TestAnExpectedReplicationThatIsNotThereIsDown(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	m, end := joined(t, registry, "orders", "n1")

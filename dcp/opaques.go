@@ -29,7 +29,7 @@ type cooldown struct {
 	since time.Time
 }
 
-// opaqueFate says what we know about an opaque.
+// opaqueFate is the state of an opaque.
 type opaqueFate uint8
 
 const (

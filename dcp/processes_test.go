@@ -65,7 +65,7 @@ func playProcesses(player *player, lines []string) {
 	})
 }
 
-// settle waits until nothing more can happen by itself, and tells what has happened.
+// settle waits until nothing more can happen by itself, and prints the events.
 func (p *processes) settle(quietly bool) {
 	synctest.Wait()
 	tell := func(format string, args ...any) {
@@ -119,7 +119,7 @@ func (p *processes) settle(quietly bool) {
 	}
 }
 
-// hear tells what has arrived at the nodes.
+// hear prints the frames that the nodes have received.
 func (p *processes) hear(tell func(string, ...any)) {
 	for _, end := range p.ends {
 		if end.closed {
@@ -204,7 +204,7 @@ func (p *processes) do(line string) {
 	p.settle(true)
 }
 
-// act lets a node do something.
+// act plays an action of a node.
 func (p *processes) act(node string, e event) {
 	operations := map[string]mcbp.Opcode{}
 	for op := range 256 {

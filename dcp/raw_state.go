@@ -69,7 +69,7 @@ func (c *RawConsumer) Tolerated() (staleEnds, lateAnswers, unknownEnds uint64) {
 	return n.StaleEnds, n.LateAnswers, n.UnknownEnds
 }
 
-// AppendState appends everything that can influence what the machine does next. States that behave the same have the
+// AppendState appends all state that affects the machine's behaviour. States that behave the same have the
 // same encoding: times are written as ages, and opaques and calls as their [RawNames].
 func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, names RawNames) []byte {
 	w := stateWriter{b: b, now: now, names: names}

@@ -19,7 +19,7 @@ import (
 // Nearly all differ in the same way: our connection process exists before its socket, so a failed handshake kills
 // nothing. It is retried, and a call that waits for the replication is told why it isn't up.
 
-// Differs: both ends connect at the same time, and the agent's name is another one.
+// Differs: both ends connect at the same time, and the agent's name differs.
 func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)
@@ -153,7 +153,7 @@ func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 	})
 }
 
-// Differs: a producer that never answers costs one attempt after another. What the consumer sends meanwhile waits in
+// Differs: a producer that never answers costs one attempt after another. Meanwhile, the consumer's frames wait in
 // its socket.
 func TestReference_s0j_AnUnansweredOpenTimesOutAndIsRetried(t *testing.T) {
 	onStage(t, nil, func(s *stage) {

@@ -23,7 +23,7 @@ import (
 
 // Bugs that systems like this have had, by their number in test/arch/testdata/history.txt.
 
-// fateOfEnd is what a STREAM_END does.
+// fateOfEnd is the effect of a STREAM_END.
 type fateOfEnd uint8
 
 const (
@@ -47,7 +47,7 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 		begin  func(*script)
 		finish func(*script)
 		own    fateOfEnd
-		// stray is the fate of an end whose opaque was never seen for the vbucket.
+		// stray is the effect of a STREAM_END whose opaque was never seen for the vbucket.
 		stray fateOfEnd
 	}
 	add := func(s *script) { s.call(opAdd, 7, 8) }
@@ -478,7 +478,7 @@ func TestHistory_12_PeersThatDoNotReadCannotPreventAnExit(t *testing.T) {
 				for _, p := range []*peer{s.c, s.p} {
 					assert.ErrorIs(t, p.conn.SetDeadline(time.Time{}), io.ErrClosedPipe)
 				}
-				assert.Zero(t, time.Since(since), "before anybody's patience is over")
+				assert.Zero(t, time.Since(since), "before any timeout")
 			})
 		})
 	}

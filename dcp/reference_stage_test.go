@@ -45,7 +45,7 @@ type stage struct {
 	c, p *peer
 }
 
-// onStage runs a test in virtual time, over pipes. prepare may change the stage before the manager starts.
+// onStage runs a test in virtual time, over pipes. prepare may change the cluster before the manager starts.
 func onStage(t *testing.T, prepare func(*stage), story func(*stage)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -116,7 +116,7 @@ func (s *stage) open(prepare func(*stage)) {
 	require.NoError(s.t, s.manager.Prepare(ctx, 1))
 	n := s.nodes["n1"]
 	n.mu.Lock()
-	n.requests = nil // those of the look for an earlier manager's connections
+	n.requests = nil // these come from the search for an earlier manager's connections
 	n.mu.Unlock()
 }
 
@@ -234,7 +234,7 @@ func (s *stage) status() ReplicationStatus {
 	return status.Links[0]
 }
 
-// next waits for something that must come.
+// next waits for an expected value.
 func next[T any](s *stage, c <-chan T) T {
 	s.t.Helper()
 	var zero T
@@ -503,7 +503,7 @@ func (p *peer) rest() []mcbp.Frame {
 	}
 }
 
-// arrived returns what has come by the time nothing more can happen.
+// arrived waits until everything is idle, and returns the received frames.
 func (p *peer) arrived() []mcbp.Frame {
 	synctest.Wait()
 	var all []mcbp.Frame

@@ -299,7 +299,7 @@ func (r *replicator) announce() {
 	r.announced = len(r.machine.out)
 }
 
-// perform carries out what the machine decided.
+// perform carries out the machine's effects.
 func (r *replicator) perform(c *actors.Context) error {
 	r.announce()
 	r.announced = 0

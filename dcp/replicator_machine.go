@@ -154,8 +154,7 @@ func (m *replicatorMachine) answered(id callID, errs map[uint16]error) {
 	m.emit(RawReply{Call: id, Errs: errs, Incarnation: m.incarnation})
 }
 
-// failed says that a forwarded call will get no answer. If the connection is still alive, it is closed: nobody knows
-// what became of the streams.
+// failed says that a forwarded call will get no answer. If the connection is still alive, it is closed: the state of its streams is unknown.
 func (m *replicatorMachine) failed(id callID, err error) {
 	if _, ok := m.calls[id]; !ok {
 		return
@@ -224,7 +223,7 @@ func (m *replicatorMachine) fence(id callID) {
 // fenceAfter is a fence for the streams of one incarnation: opening any later one will do.
 func (m *replicatorMachine) fenceAfter(id callID, incarnation uint64) {
 	if len(m.fences) >= m.limits.Calls {
-		m.emit(RawReply{Call: id, Err: m.replication.wrap(&OverloadedError{What: "fences of the replication", Limit: m.limits.Calls})})
+		m.emit(RawReply{Call: id, Err: m.replication.wrap(&OverloadedError{What: "pending fences on the replication", Limit: m.limits.Calls})})
 		return
 	}
 	m.fences = append(m.fences, fence{id: id, after: incarnation})

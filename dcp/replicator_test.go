@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// settled stands in for a consumer connection. It does at once whatever it is asked for.
+// settled stands in for a consumer connection. It completes every request at once.
 type settled struct{ actors.Base }
 
 func (settled) HandleCall(_ *actors.Context, from actors.From, _ any) error {
@@ -29,7 +29,7 @@ func (settled) HandleCall(_ *actors.Context, from actors.From, _ any) error {
 
 func (settled) HandleInfo(*actors.Context, any) error { return nil }
 
-// withReplicationEnv runs a test with what a replicator needs, in virtual time.
+// withReplicationEnv runs a test in a replicator's environment, in virtual time.
 func withReplicationEnv(t *testing.T, test func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID)) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -116,7 +116,7 @@ func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
 	}
 }
 
-// A connection process that is stuck is given up after answerLimit.
+// A connection process that is stuck is abandoned after answerLimit.
 func TestACallOfAStuckConnectionIsAnswered(t *testing.T) {
 	p := newPost(t)
 	p.open()
@@ -132,7 +132,7 @@ func TestACallOfAStuckConnectionIsAnswered(t *testing.T) {
 	p.perform()
 }
 
-// Nobody knows what became of its streams, so it must be closed.
+// The state of its streams is unknown, so it must be closed.
 func TestAConnectionThatOwesAnAnswerForTooLongIsClosed(t *testing.T) {
 	p := newPost(t)
 	p.open()
@@ -155,7 +155,7 @@ func TestFencesThatWaitAreBounded(t *testing.T) {
 	}
 	var refused *OverloadedError
 	require.ErrorAs(t, p.answers[2].Err, &refused)
-	assert.Equal(t, OverloadedError{What: "fences of the replication", Limit: 2}, *refused)
+	assert.Equal(t, OverloadedError{What: "pending fences on the replication", Limit: 2}, *refused)
 	assert.Len(t, p.answers, 1)
 	p.open()
 	assert.Len(t, p.answers, 3)
@@ -226,7 +226,7 @@ func TestACrashIsToldBeforeTheConnectionExits(t *testing.T) {
 	})
 }
 
-// gate blocks whoever logs a certain message until it is opened.
+// gate blocks any goroutine that logs a certain message until it is opened.
 type gate struct {
 	slog.Handler
 	message string
@@ -244,8 +244,7 @@ func (g gate) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// One crash too many ends the replication. However busy its replicator is, it must report that crash and fail the calls
-// with it, or all that anybody learns is "shutdown".
+// One crash too many ends the replication. However busy its replicator is, it must report that crash and fail the calls with it, or callers would only see "shutdown".
 func TestAReplicationThatGivesUpSaysWhy(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		busy := gate{Handler: slog.DiscardHandler, message: "link_up", open: make(chan struct{})}
@@ -304,7 +303,7 @@ func (l *listener) HandleInfo(_ *actors.Context, msg any) error {
 	return nil
 }
 
-// The first thing that a subscriber hears is the cause: a crash is published before the answers that it causes.
+// A subscriber gets the cause first: a crash is published before the answers that it causes.
 func TestACrashIsToldBeforeItsCallsFail(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		r, producer, consumer := start(newReplicator(env)), start(settled{}), start(mute{})

@@ -61,7 +61,7 @@ import (
 //	REPLICATION up | gives up | ends VB
 //	pass DURATION
 //
-// A story that begins with "processes" is told of a manager with all its processes: see [processes].
+// A story that begins with "processes" runs on a manager with all its processes: see [processes].
 func TestRows(t *testing.T) {
 	for _, dir := range []string{"testdata/reference", "testdata/states"} {
 		datadriven.Walk(t, dir, func(t *testing.T, path string) {
@@ -310,7 +310,7 @@ func (s *script) play(p *player, e event) {
 	}
 }
 
-// packetOf returns what an engine sends. last finds the newest request that it got.
+// packetOf returns the frame that an engine sends. last finds the newest request that it got.
 func packetOf(e event, last func(op mcbp.Opcode, vb uint16) mcbp.Frame) *mcbp.Packet {
 	what := e.words[2]
 	switch e.words[1] {
@@ -483,7 +483,7 @@ func (d *desk) play(e event) {
 	}
 }
 
-// report handles what a replication says.
+// report handles an event of a replication.
 func (d *desk) report(key replicationKey, e event) {
 	switch e.words[1] {
 	case "answers":

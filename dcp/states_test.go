@@ -19,8 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// Differs: the time is read from the relays when somebody asks, exact to the last read. What it says about a node's
-// health is for others to decide.
+// Differs: the time is read from the relays on demand, exact to the last read. Judging a node's health from it is left to callers.
 func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
 	onStage(t, nil, func(s *stage) {
 		s.up(0)

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// traffic counts what the replications of one manager have carried. It outlives their connections and the manager's
+// traffic counts the bytes that the replications of one manager have carried. It outlives their connections and the manager's
 // process. Reading it involves no process, so a peer that hangs can't delay it.
 type traffic struct {
 	mu           sync.Mutex
@@ -17,7 +17,7 @@ type traffic struct {
 	// tracked are the vbuckets whose bytes are counted; before is the count of replications that are gone.
 	tracked []uint16
 	before  uint64
-	// confirmed is what the consumer has confirmed to any producer.
+	// confirmed holds the seqnos that the consumer has confirmed to any producer.
 	confirmed relay.Confirmed
 }
 

@@ -176,7 +176,7 @@ func (r *replay) vbOf(opaque mcbp.Opaque) uint16 {
 	return 0
 }
 
-// requirePassed compares what the machine passed on with what the recording's manager passed on.
+// requirePassed compares the frames that the machine forwarded with those in the recording.
 func (r *replay) requirePassed(lines []recorded, whole bool) {
 	for _, to := range []byte{'C', 'P'} {
 		var want []string

@@ -42,7 +42,7 @@ import (
 // Cluster manages a set of KV nodes for as long as it is open: it keeps them replicated, repairs them, and moves vbuckets
 // between them. A process can open several clusters. All methods may be called from any goroutine.
 //
-// No method keeps a slice or map that it is given, and the caller may change those that it gets, except in errors. Once the cluster is closed or has
+// Methods copy the slices and maps that they are given. The caller may modify those that they return, except in errors. Once the cluster is closed or has
 // stopped by itself, methods change nothing and fail with [ErrClosed]. Only [Cluster.EventLog] and the methods that return no error still answer.
 //
 // If a write to the store fails or its context ends, the manager undoes that write before it stores

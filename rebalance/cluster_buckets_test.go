@@ -98,7 +98,7 @@ func TestNamesAreCheckedBeforeAnythingIsDone(t *testing.T) {
 	})
 }
 
-// Engines have at most 65 535 vbuckets. A bucket with one more, which embedded nodes take, may be there already.
+// Engines have at most 65 535 vbuckets. A bucket with one more replica may already exist, because embedded nodes accept it.
 func TestNewBucketsHaveAtMost65535VBuckets(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fc := &fakeCluster{t: t, world: newFakeWorld(2), store: store.NewMemory()}

@@ -108,7 +108,7 @@ func (c *Cluster) Await(ctx context.Context, wanted ...Condition) error {
 
 const engineLogTimeout = 8 * time.Second
 
-// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or in the last 2 MiB if that is less. What the
+// EngineLog returns the end of the log of a node's engine: the entries in its last size bytes, or in the last 2 MiB if that is less. Text that the
 // engine has marked as user data is hidden. If the node has no agent, or its agent is too old or finds no log in [AgentConfig].EngineFolder, absent
 // says so. EngineLog waits a few seconds at most.
 func (c *Cluster) EngineLog(ctx context.Context, node string, size int) (text, absent string, err error) {

@@ -47,7 +47,7 @@ func TestAFollowerOfTheEventLogLosesNothing(t *testing.T) {
 		report, err := fc.start().Wait(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
-		synctest.Wait() // it has read nothing of all this
+		synctest.Wait() // the follower has not read any of these events
 		events, err := fc.cluster.EventLog(t.Context(), 0)
 		require.NoError(t, err)
 		require.Greater(t, len(events), 50)

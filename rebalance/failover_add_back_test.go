@@ -134,7 +134,7 @@ func TestADivergedCopyIsKept(t *testing.T) {
 		require.NoError(t, fc.janitor().Problem())
 		fc.addBack("n0")
 		require.NoError(t, fc.cluster.RemoveNode(t.Context(), "n3"))
-		report := fc.rebalanceAll() // three nodes: n0 is to have it again
+		report := fc.rebalanceAll() // with three nodes, n0 will get it again
 		var kept *DivergedCopies
 		require.ErrorAs(t, report.Err, &kept)
 		assert.Equal(t, map[uint16][]string{vb: {"n0"}}, kept.ByVB)
@@ -158,7 +158,7 @@ func TestADivergedCopyIsKept(t *testing.T) {
 	})
 }
 
-// Vbuckets of which no copy survived come back with the node that has them. Before that, nothing is made in their place.
+// Vbuckets of which no copy survived come back with the node that has them. Until then, they are not recreated.
 func TestLostVBucketsComeBackWithTheirNode(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		report := fc.failOver(FailoverRequest{Nodes: []string{"n0", "n1"}, AllowUnsafe: true})

@@ -72,7 +72,7 @@ func TestAGracefulFailoverWithoutOtherCopiesIsRefused(t *testing.T) {
 	})
 }
 
-// The new order is made from what the janitor left, not from the map that was there before it.
+// The new order is based on the map after the janitor's run, not before it.
 func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		vb := uint16(0)
@@ -81,7 +81,7 @@ func TestAGracefulFailoverPlansAfterTheJanitor(t *testing.T) {
 				vb = uint16(n)
 			}
 		}
-		// A takeover has come to its end and the map has not: the janitor will make it n2's.
+		// A takeover has finished but is not in the map yet, so the janitor will give the vbucket to n2.
 		fc.damage("n1", vb, mcbp.VBucketDead)
 		fc.damage("n2", vb, mcbp.VBucketActive)
 		report, err := fc.startGracefulFailover("n1").Wait(t.Context())

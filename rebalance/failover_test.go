@@ -349,7 +349,7 @@ func TestAFailoverStopsARebalance(t *testing.T) {
 			_, err := fc.cluster.Failover(t.Context(), failoverOf("n1"))
 			second <- err
 		}()
-		report, err := fc.cluster.Failover(t.Context(), failoverOf("n1")) // it lives: if it were down, the rebalance might fail before
+		report, err := fc.cluster.Failover(t.Context(), failoverOf("n1")) // the node stays up: if it were down, the rebalance might fail before
 		require.NoError(t, err)
 		require.NoError(t, report.Err)
 		require.ErrorIs(t, <-second, ErrFailoverRunning)
@@ -371,11 +371,11 @@ func TestAFailoverClosesStreamsBeforeItSetsStates(t *testing.T) {
 		promoted := m[vb][1]
 		other := lists.Exclude(vbmap.Chain{"n1", "n2"}, promoted)[0]
 		fc.world.mu.Lock()
-		fc.world.failedOver["n0"] = true // it lives
+		fc.world.failedOver["n0"] = true // the node stays up
 		left := *fc.world.nodes[promoted].copies[uint16(vb)]
 		fc.world.nodes[other].copies[uint16(vb)] = &left
 		fc.world.mu.Unlock()
-		fc.world.replications[other].set(uint16(vb), promoted) // what a move has left
+		fc.world.replications[other].set(uint16(vb), promoted) // left over from a move
 		ops := fc.journal()
 		report, err := fc.cluster.Failover(t.Context(), failoverOf("n0"))
 		require.NoError(t, err)

@@ -49,7 +49,7 @@ func inMoveWorld(t *testing.T, chain vbmap.Chain, test func(t *testing.T, w *mov
 	})
 }
 
-// begin creates the bucket, gives its vbucket the chain, and has the janitor make it so.
+// begin creates the bucket, gives its vbucket the chain, and has the janitor create the copies.
 func (w *moveWorld) begin(chain vbmap.Chain) {
 	require.NoError(w.t, w.cluster.CreateBucket(w.t.Context(), BucketConfig{Name: "orders", VBuckets: 1, Replicas: len(chain) - 1}))
 	w.world.mu.Lock()
@@ -77,7 +77,7 @@ func (w *moveWorld) edit(change func(doc *store.BucketDoc)) {
 	require.NoError(w.t, err)
 }
 
-// move takes the vbucket to another chain, and gives what the move ended with.
+// move takes the vbucket to another chain, and returns the move's outcome.
 func (w *moveWorld) move(wanted vbmap.Chain) error {
 	ended := w.startMove(wanted)
 	return (<-ended).err
@@ -138,13 +138,13 @@ func (h *moverHost) HandleInfo(c *actors.Context, msg any) error {
 
 func (h *moverHost) Terminate(c *actors.Context, _ error) { h.mover.End(c) }
 
-// movesEnd is what the moves ended with.
+// movesEnd is the outcome of the moves.
 type movesEnd struct {
 	leftovers []string
 	err       error
 }
 
-// states is what each node's copy is, of those that there are.
+// states returns the state of each existing copy, by node.
 func (w *moveWorld) states() map[string]mcbp.VBucketState {
 	w.world.mu.Lock()
 	defer w.world.mu.Unlock()
@@ -194,7 +194,7 @@ func (w *moveWorld) requireChain(chain vbmap.Chain) {
 	}
 }
 
-// journalOf is what was done to the vbucket: changes, questions of the moves, and commits of its chain.
+// journalOf lists the operations on the vbucket: changes, queries of the moves, and commits of its chain.
 func journalOf(ops []fakeOp) []string {
 	var done []string
 	for _, op := range ops {
@@ -207,17 +207,17 @@ func journalOf(ops []fakeOp) []string {
 	return done
 }
 
-// changesOf is what was changed of the vbucket.
+// changesOf lists the changes that were made to the vbucket.
 func changesOf(ops []fakeOp) []string {
 	return slices.DeleteFunc(journalOf(ops), func(op string) bool { return strings.HasPrefix(op, "seqno ") })
 }
 
-// refuseAt refuses an operation on a node, the nth time that it comes.
+// refuseAt refuses the nth occurrence of an operation on a node.
 func (w *moveWorld) refuseAt(what, node string, nth int) {
 	w.breakAt(what, node, nth, func(context.Context) error { return errInjected })
 }
 
-// breakAt does something to an operation on a node, the nth time that it comes, and to none after it.
+// breakAt injects a fault into the nth occurrence of an operation on a node, and no other.
 func (w *moveWorld) breakAt(what, node string, nth int, with func(ctx context.Context) error) {
 	seen := 0
 	w.world.setGate(func(ctx context.Context, op fakeOp) error {

@@ -58,7 +58,7 @@ func (r *fakeReplications) TrafficBytes() uint64 {
 	return r.carried
 }
 
-// documentBytes is what each document costs a stream of the fakes.
+// documentBytes is the size of each document in a fake stream.
 const documentBytes = 1000
 
 func (r *fakeReplications) carry(vb uint16, documents uint64) {
@@ -81,7 +81,7 @@ type fakeCall struct {
 // fakeGrace is how long a new epoch waits for changes of older ones before it breaks them off.
 const fakeGrace = 10 * time.Second
 
-// replicate makes the tree of a node's replications: one process, with whose end everything is broken off.
+// replicate makes the tree of a node's replications: one process, whose exit interrupts all operations.
 func (w *fakeWorld) replicate(_, node string, _ bucketworker.Settings) (supervisor.ChildSpec, bucketworker.Replications, error) {
 	r := &fakeReplications{world: w, node: node, calls: map[*fakeCall]bool{}}
 	child := supervisor.Worker("replications", func() actors.Process { return &fakeManager{replications: r} })
@@ -147,7 +147,7 @@ func (r *fakeReplications) Prepare(ctx context.Context, epoch uint64) error {
 	var older []*fakeCall
 	for call := range r.calls {
 		if call.epoch < epoch {
-			if !call.left { // an epoch that was overtaken may have sent its caller away
+			if !call.left { // a superseded epoch may already have failed its caller
 				call.left = true
 				close(call.superseded)
 			}

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/publish"
 )
 
-// fakeWorld is the nodes of one bucket in memory: what engines do to vbuckets, as far as this package can see it. Every operation first passes a
+// fakeWorld simulates the nodes of one bucket in memory, as far as this package can observe engines. Every operation first passes a
 // gate, where a test can refuse, block or observe it.
 type fakeWorld struct {
 	// gate is called without locks held, before the operation happens. A refused operation has not happened. Ops are
@@ -62,8 +62,7 @@ type fakeNode struct {
 	quota int64
 	// admits says that clients are let in; cold that the bucket is still being read from disk.
 	admits, cold bool
-	// state is what the node says of a bucket that cannot be selected although it exists; creates is how often it has yet to be
-	// asked to create it.
+	// state is the reported state of a bucket that exists but can't be selected; creates is how many more attempts it takes to create it.
 	state    string
 	creates  int
 	features []mcbp.Feature
@@ -84,7 +83,7 @@ type fakeCopy struct {
 	topology [][]string
 	high     uint64
 	log      []kv.FailoverEntry
-	// wrong is data that is not what it should be, at the right seqno.
+	// wrong means that the data is corrupt although the seqno is right.
 	wrong bool
 }
 
@@ -140,7 +139,7 @@ func (w *fakeWorld) setGate(gate func(ctx context.Context, op fakeOp) error) {
 	w.gate, w.number = gate, 0
 }
 
-// violatef records something that must never happen.
+// violatef records the violation of an invariant.
 func (w *fakeWorld) violatef(format string, args ...any) {
 	w.violations = append(w.violations, fmt.Sprintf(format, args...))
 }
@@ -182,7 +181,7 @@ func (w *fakeWorld) activated(node string, vb uint16) {
 	}
 }
 
-// admitted is called when clients are let in. Of a vbucket that two nodes are the active of, one loses what is written to it.
+// admitted is called when clients are let in. If a vbucket has two actives, one of them loses its writes.
 func (w *fakeWorld) admitted(node string) {
 	for vb, c := range w.nodes[node].copies {
 		if w.failedOver[node] && c.state == mcbp.VBucketActive {
@@ -217,7 +216,7 @@ func (w *fakeWorld) remove(node string, vb uint16) {
 	}
 }
 
-// copyData makes the consumer's copy what the producer's is; streams are instantaneous here.
+// copyData makes the consumer's copy equal to the producer's; streams are instantaneous here.
 func (w *fakeWorld) copyData(producer, consumer string, vb uint16) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -268,7 +267,7 @@ func (w *fakeWorld) write(documents uint64) {
 	}
 }
 
-// overrideStats changes what nodes report about backfills and seqnos. With nil they report the truth.
+// overrideStats changes what nodes report about backfills and seqnos. With nil, they report the real values.
 func (w *fakeWorld) overrideStats(estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -622,7 +621,7 @@ func (k *fakeKV) Features(context.Context, []mcbp.Feature) ([]mcbp.Feature, erro
 	return node.features, nil
 }
 
-// VBucketFiles gives those of the files that the node has; the others are as good as empty.
+// VBucketFiles returns the sizes of the files that the node has; the others count as empty.
 func (k *fakeKV) VBucketFiles(context.Context) (map[uint16]kv.FileSize, error) {
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
@@ -705,7 +704,7 @@ func (k *fakeKV) SetClusterConfig(ctx context.Context, bucket string, _, revisio
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
 	node := k.world.nodes[k.node]
-	if revision < node.revision { // the same once more is what a publisher that was started again sends
+	if revision < node.revision { // a restarted publisher sends the same map again
 		k.world.violatef("%s gets revision %d after %d", k.node, revision, node.revision)
 	}
 	node.revision, node.config = revision, config

@@ -20,7 +20,7 @@ import (
 
 // In these tests the periodic janitor runs once a day, so it plays no part in them.
 
-// until waits for something that happens by itself, in virtual time, and well before the periodic janitor.
+// until waits for a condition, in virtual time, and well before the periodic janitor.
 func (fc *fakeCluster) until(what string, condition func() bool) {
 	fc.t.Helper()
 	for range 600 {
@@ -95,7 +95,7 @@ func TestARestartedNodeAdmitsClientsLast(t *testing.T) {
 		ops := fc.journal()
 		fc.world.mu.Lock()
 		fc.world.nodes["n0"].cold = true
-		fc.world.nodes["n0"].copies[uint16(vb)].state = mcbp.VBucketActive // it was, when the disk was last written
+		fc.world.nodes["n0"].copies[uint16(vb)].state = mcbp.VBucketActive // its state when the disk was last written
 		fc.world.mu.Unlock()
 		fc.world.restart("n0")
 		require.NoError(t, after(t.Context(), 10*time.Second))
@@ -208,7 +208,7 @@ func TestCreateBucketIsRetriedAfterATemporaryFailure(t *testing.T) {
 	})
 }
 
-// A node refuses a bucket that somebody has paused as if it had none.
+// A node refuses a paused bucket as if it didn't exist.
 func TestAPausedBucketIsNotMistakenForAMissingOne(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.world.mu.Lock()
@@ -390,7 +390,7 @@ func TestAKillDuringATakeoverLeavesOneActiveWithAllSurvivingWrites(t *testing.T)
 	long.Only(t)
 	for _, test := range []struct {
 		name string
-		// old says that the old active is killed, which comes back as active, else the new one is; lost is what it has lost.
+		// old selects whether the old active, which comes back as active, or the new one is killed; lost is the data that it loses.
 		old  bool
 		lost uint64
 		want uint64

@@ -139,7 +139,7 @@ func TestRule_conflict_changes_nothing(t *testing.T) {
 			var conflict *Conflict
 			require.ErrorAs(t, report.Buckets[0].Held[0], &conflict)
 			require.Len(t, conflict.Copies, 2)
-			for i, node := range []string{nodeB, nodeA} { // the one with more comes first
+			for i, node := range []string{nodeB, nodeA} { // the copy with more data comes first
 				c := w.world.nodes[node].copies[0]
 				assert.Equal(t, ConflictingCopy{
 					Node: node, State: isActive, HighSeqno: c.high, UUID: c.log[0].UUID, FailoverLog: c.log,
@@ -340,7 +340,7 @@ func TestOrder_no_deletion_before_the_map(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				return env.buckets.Claim(ctx, "orders", epoch) // somebody else takes the bucket over
+				return env.buckets.Claim(ctx, "orders", epoch) // another operation takes the bucket over
 			})
 			var stale *store.StaleEpochError
 			require.ErrorAs(t, w.janitor().Problem(), &stale)
@@ -386,7 +386,7 @@ func TestAnUnknownServerDoesNotBlockRepairs(t *testing.T) {
 		w.edit(func(doc *store.BucketDoc) { doc.Servers = append([]string{"n9"}, doc.Servers...) })
 		w.close()
 		w.damage(nodeB, 0, mcbp.VBucketMissing)
-		w.open(4) // nobody's agents run
+		w.open(4) // no bucket workers are running
 		problem := w.janitor().Problem()
 		require.ErrorIs(t, problem, ErrUnknownNode)
 		require.ErrorContains(t, problem, "node n9")
@@ -481,7 +481,7 @@ func TestRule_unfenced_is_unknown(t *testing.T) {
 	})
 }
 
-// A lost replication is a reason for the janitor; many at once are one.
+// A lost replication triggers a janitor run; several at once trigger only one.
 func TestRule_runs_after_a_lost_link(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		runs := fc.cluster.JanitorRuns()

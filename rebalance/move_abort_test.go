@@ -120,7 +120,7 @@ func TestAnAbortedMoveLeavesItsVBucketAsItWas(t *testing.T) {
 	}
 }
 
-// A node that was to leave stays a server of the bucket as long as it holds what was not moved.
+// A node that was to leave stays a server of the bucket as long as it holds vbuckets that were not moved.
 func TestANodeThatStillHoldsAnAbortedVBucketStays(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		before := fc.chains()

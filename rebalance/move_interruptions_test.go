@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Where a move is broken off, what is left then, and what the janitor makes of it. Each runs twice:
+// Each case interrupts a move, and checks the state before and after the janitor's repair. Each runs twice:
 // a node refuses, so that the move fails; and the manager dies while the node does not answer, and another one takes
 // over.
 
@@ -31,7 +31,7 @@ type interruption struct {
 	harmless bool
 	// then changes more before the janitor comes.
 	then func(w *moveWorld)
-	// want is the chain that the janitor makes of it.
+	// want is the expected chain after the janitor's run.
 	want vbmap.Chain
 	// verify makes further checks after the repair.
 	verify func(w *moveWorld)
@@ -89,7 +89,7 @@ func (i interruption) run(t *testing.T) {
 	})
 }
 
-// check compares what is left, and has the janitor repair it.
+// check verifies the state after the interruption, and has the janitor repair it.
 func (i interruption) check(w *moveWorld) {
 	w.t.Helper()
 	assert.Equal(w.t, i.left, w.states())
@@ -179,7 +179,7 @@ func TestInterruption_replicas_not_repointed(t *testing.T) {
 	}.run(t)
 }
 
-// The move itself does not fail for it: the copy is left over.
+// That doesn't fail the move: the copy becomes a leftover.
 func TestInterruption_old_copies_left(t *testing.T) {
 	interruption{
 		wanted: futureChain, what: "delete", node: nodeB, nth: 1, harmless: true,

@@ -94,7 +94,7 @@ func TestShape_replica_takes_over_and_is_replaced(t *testing.T) {
 		asked("state active n1"), asked("close n2"), asked("open n2"), asked("delete n0"))
 }
 
-// All streams are live; what changes is what durable writes must satisfy, and the map.
+// All streams are already live, so only the topology and the map change.
 func TestShape_replicas_in_another_order(t *testing.T) {
 	requireMoveStages(t, vbmap.Chain{nodeA, nodeB, nodeC}, vbmap.Chain{nodeA, nodeC, nodeB},
 		asked("state replica n1", "state replica n2"), asked("estimate n0", "estimate n0"),
@@ -311,7 +311,7 @@ func operations(t *testing.T, wanted vbmap.Chain) (ops []string) {
 	return ops
 }
 
-// at does something when the nth operation of a move comes.
+// at calls a function when a move reaches its nth operation.
 func (w *moveWorld) at(nth int, do func(ctx context.Context) error) {
 	seen := 0
 	w.world.setGate(func(ctx context.Context, op fakeOp) error {
@@ -428,7 +428,7 @@ func TestHistory_15_ABackfillKeepsItsSlotUntilItIsPersisted(t *testing.T) {
 		limit := 4 // of schedule.Limits
 		var mu sync.Mutex
 		held, most := map[string]map[uint16]bool{}, 0
-		switched := map[uint16]bool{} // their streams from the new active bring nothing
+		switched := map[uint16]bool{} // their streams from the new active deliver no data
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 			mu.Lock()
 			if held[op.Node] == nil {

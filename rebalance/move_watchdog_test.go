@@ -17,10 +17,9 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// What counts as progress of a step, and what happens without it: the move ends, and says at which
-// step of which vbucket it waited for what. The moves are real, the nodes are fakes, the time is virtual.
+// These tests define progress for each step. Without progress the move fails, and its error names the vbucket, the step and the awaited event. The moves are real, the nodes are fakes, the time is virtual.
 
-// A signal of progress comes every signalEvery, signals times; then there is none any more.
+// Progress is signalled at intervals of signalEvery, and stops after signals times.
 const (
 	signalEvery = 100 * time.Second
 	signals     = 10
@@ -28,7 +27,7 @@ const (
 
 // stalledStep is a step of a move that never ends.
 type stalledStep struct {
-	// hang is the operation at which it does not, if it is one that hangs.
+	// hang is the operation that hangs, if any.
 	hang, node string
 	nth        int
 	// signal makes the nodes show the nth sign of progress; nil for none.

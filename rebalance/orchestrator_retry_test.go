@@ -232,7 +232,7 @@ func TestAStoppedRebalanceIsNotResumed(t *testing.T) {
 	})
 }
 
-// The rebalance may be what crashes the manager each time.
+// The rebalance itself may be crashing the manager each time.
 func TestARebalanceWithoutProgressIsNotResumedForEver(t *testing.T) {
 	inResumingCluster(t, 3, func(t *testing.T, fc *fakeCluster) {
 		fc.world.setGate(func(ctx context.Context, op fakeOp) error {

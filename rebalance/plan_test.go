@@ -117,7 +117,7 @@ func TestAPlanHasNoItemCountsForNodesThatDoNotAnswer(t *testing.T) {
 func TestAPlanIsExecutedUnchanged(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		plan := throughJSON(t, fc.plan())
-		// Somebody wants one of the chains the other way round.
+		// The plan is edited to reverse one chain.
 		bucket := &plan.Buckets[0]
 		at := slices.IndexFunc(bucket.Moves, func(m PlannedMove) bool { return !m.Old.Equal(vbmap.Chain{m.New[1], m.New[0]}) })
 		slices.Reverse(bucket.Moves[at].New)

@@ -41,7 +41,7 @@ func (fc *fakeCluster) revisions() map[string]int64 {
 	return revisions
 }
 
-// published waits until the nodes have what is in the store now.
+// published waits until the nodes have the currently stored map.
 func (fc *fakeCluster) published() error {
 	return fc.cluster.buckets.PublishAndWait(fc.t.Context(), "orders")
 }

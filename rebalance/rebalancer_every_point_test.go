@@ -23,11 +23,11 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// These tests interrupt a rebalance at its operations, one after another: every state change, stream, question, takeover and
+// These tests interrupt a rebalance at its operations, one after another: every state change, stream, query, takeover and
 // publication that it makes. The flag -points chooses among them. Afterwards the janitor must have repaired what it can, no vbucket may have lost
 // data or ever had two actives, and another rebalance must complete.
 
-// everyPoint calls interrupt for operations of a rebalance, all or a sample, with a gate that lets it do something at that
+// everyPoint calls interrupt for all or a sample of a rebalance's operations, with a gate that lets it act at that
 // operation.
 func everyPoint(t *testing.T, interrupt func(t *testing.T, fc *fakeCluster, at int)) {
 	t.Helper()
@@ -105,7 +105,7 @@ func TestARebalanceThatIsStoppedAtAnyPoint(t *testing.T) {
 	})
 }
 
-// Also one that hangs, in a takeover for example, stops in time.
+// A rebalance that hangs, for example in a takeover, also stops in time.
 func TestARebalanceThatHangsIsStoppedAtAnyPoint(t *testing.T) {
 	everyPoint(t, func(t *testing.T, fc *fakeCluster, at int) {
 		stopAt(t, fc, at, func(ctx context.Context) error {
@@ -182,7 +182,7 @@ func TestAManagerThatDiesAtAnyPoint(t *testing.T) {
 	})
 }
 
-// A process dies while it is needed. Its supervisor starts it again; the rebalance fails and says so to whoever waits,
+// A process dies while it is needed. Its supervisor starts it again; the rebalance fails and its waiters get the error,
 // unless the process was not needed.
 func TestAProcessThatDiesAtAnyPoint(t *testing.T) {
 	long.Only(t)
@@ -244,7 +244,7 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 	assertOften(t, failed)
 }
 
-// points says where the tests named "at any point" interrupt what they watch. A rebalance of three vbuckets has about a hundred
+// points says where the tests named "at any point" interrupt their operation. A rebalance of three vbuckets has about a hundred
 // operations, many of them alike.
 var points = flag.String("points", long.Choose("two", "sample"),
 	"operations at which rebalances and failovers are interrupted: all, a sample with one of each kind, two, or their numbers, separated by commas")

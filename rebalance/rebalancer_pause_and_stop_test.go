@@ -198,7 +198,7 @@ var stopPoints = []string{
 	"store get", "store set", "store list",
 }
 
-// gatedStore holds up what the test wants held up.
+// gatedStore blocks the operations that a test selects.
 type gatedStore struct {
 	store.Store
 	mu   sync.Mutex

@@ -195,7 +195,7 @@ func TestTheReportOfAKilledRebalanceStillCountsItsMoves(t *testing.T) {
 // The origin may come from the request or from the context. If both have one, the context wins.
 func TestReportsSayWhoAskedAndWhy(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, fc *fakeCluster) {
-		goOn := make(chan struct{}) // the rebalance could fail before anybody looks
+		goOn := make(chan struct{}) // the rebalance could fail before the test checks it
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.What != "takeover" {
 				return nil
@@ -435,7 +435,7 @@ func TestTheErrorOfAReportOutlivesTheManager(t *testing.T) {
 	})
 }
 
-// slowStore holds up the writes of reports until it is let go.
+// slowStore holds up the writes of reports until it is released.
 type slowStore struct {
 	store.Store
 	hold    atomic.Bool

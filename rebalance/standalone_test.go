@@ -200,7 +200,7 @@ func TestCreateBucketAdoptsTheDocumentsOfAStandaloneNode(t *testing.T) {
 	requireStandaloneDocuments(w, stock, "here", "n1", "n2")
 }
 
-// Nobody can say which of two documents of one key is the right one.
+// There is no way to choose between two documents with the same key.
 func TestDifferentBucketsOfOneNameAreNotMerged(t *testing.T) {
 	w := clustertest.New(t, 4, 2, stock)
 	for _, name := range []string{"n2", "n3"} {

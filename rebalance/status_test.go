@@ -64,7 +64,7 @@ func TestTheStatusListsHeldVBucketsUntilTheyAreRepaired(t *testing.T) {
 		fc.world.mu.Lock()
 		for _, node := range fc.world.nodes {
 			if c := node.copies[2]; c != nil {
-				c.state = mcbp.VBucketReplica // nobody is active
+				c.state = mcbp.VBucketReplica // no copy is active
 			}
 		}
 		fc.world.mu.Unlock()

@@ -86,7 +86,7 @@ func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 	require.ErrorAs(t, guard.ForPublisher().Map(t.Context(), "orders", "n0"), &older)
 }
 
-// Members that are no servers may have copies from after the store was copied. Only opening the bucket there shows them.
+// Members that are not servers of the bucket may have copies from after the store was copied. Only opening the bucket there shows them.
 func TestABucketThatWasOnlyOpenedToLookForCopiesIsDeletedAgain(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		fc.close()

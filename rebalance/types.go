@@ -10,7 +10,7 @@ import (
 
 // The types that most programs use. They are aliases, for which go doc shows no fields, so their comments name the important ones.
 
-// Config is what [Open] needs. Most programs set these fields:
+// Config is the configuration for [Open]. Most programs set these fields:
 //
 //   - [cluster.Config.Nodes]: the first nodes, as a []Node. [Cluster.AddNode] adds more.
 //   - [cluster.Config.Credentials]: the manager's user on the nodes, as a kv.Credentials{User, Password}.

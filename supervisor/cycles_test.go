@@ -59,13 +59,13 @@ func registryRoom(processes int) uint64 { return 320 * uint64(min(2*processes, 1
 
 func heapInUse() uint64 {
 	runtime.GC()
-	runtime.GC() // the second frees what had a cleanup or was pooled
+	runtime.GC() // the second collection frees objects that had a cleanup or were pooled
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return m.HeapAlloc
 }
 
-// cycleRun is a supervisor, its children, and whoever brings them down.
+// cycleRun is a supervisor, its children, and the code that kills them.
 type cycleRun struct {
 	t        *testing.T
 	sys      *actors.System
@@ -248,7 +248,7 @@ type cycleBook struct {
 	running     map[string]*actors.PID
 	incarnation map[string]int
 	victims     map[*actors.PID]bool // brought down, and not yet reported dead
-	told        bool                 // it was reported that all are up, and nobody was brought down since
+	told        bool                 // all children were reported up, and none has been killed since
 	exits       int
 	failed      int
 }
@@ -290,7 +290,7 @@ func (b *cycleBook) HandleInfo(_ *actors.Context, msg any) error {
 	return nil
 }
 
-// enter records an event and returns what is wrong with it.
+// enter records an event and returns any violation.
 func (b *cycleBook) enter(e supervisor.Event) (faults []string) {
 	must := func(ok bool, fault string) {
 		if !ok {

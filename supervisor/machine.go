@@ -50,7 +50,7 @@ const (
 	jobEnd                    // the supervisor's shutdown
 )
 
-// event is something that happened. Each kind uses only some of the fields.
+// event is an input to the machine. Each kind uses only some of the fields.
 type event struct {
 	kind    eventKind
 	pid     *actors.PID
@@ -82,7 +82,7 @@ const (
 	evDelete    // key, caller
 )
 
-// action is something to do. Actions are performed in order.
+// action is an effect for the process to perform. Actions are performed in order.
 type action struct {
 	kind    actionKind
 	child   *child

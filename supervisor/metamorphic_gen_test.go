@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// teller invents a story: a tree, and then one event after the other, each fitting the tree's current state.
+// teller generates a story: a tree, and then one event after the other, each fitting the tree's current state.
 type teller struct {
 	rng   *rand.Rand
 	plain bool // nothing with an ambiguous order, so that naiveWorld can play it
@@ -116,7 +116,7 @@ func (t *teller) slow(n *node, b *behaviour) {
 	b.stop = among(t, stopLate, stopLate, stopStuck, stopOther, stopNever)
 	b.stopDelay = among(t, 300*time.Millisecond, 700*time.Millisecond, 2*time.Second, 4*time.Second)
 	if t.plain && b.stop == stopNever && (n.child.Shutdown == Infinity || n.child.Shutdown == BrutalKill) {
-		b.stop = stopLate // otherwise nothing would ever come to rest
+		b.stop = stopLate // otherwise the tree would never become idle
 	}
 }
 
@@ -160,10 +160,10 @@ func (t *teller) call(o op) op {
 	return o
 }
 
-// cast are the processes that something can happen to. There is always a supervisor.
+// cast are the processes that an event may target. There is always a supervisor.
 type cast struct{ workers, sups []string }
 
-// next invents what happens next to one of the living processes.
+// next generates the next event for one of the living processes.
 func (t *teller) next(c cast) []op {
 	if len(c.workers) > 0 {
 		worker := among(t, c.workers...)
@@ -290,7 +290,7 @@ func (t *teller) dynamic(sup, arg string) (ops []op) {
 	return append(ops, t.call(op{kind: opStartWith, target: sup, id: arg}))
 }
 
-// populate invents the first children of a supervisor that has none.
+// populate generates the first children of a supervisor that has none.
 func (t *teller) populate(sup string) (ops []op) {
 	for range 1 + t.rng.IntN(4) {
 		ops = append(ops, t.dynamic(sup, "first")...)
@@ -332,7 +332,7 @@ func (t *teller) addition(sup, id string) (ops []op) {
 	return append(ops, t.call(op{kind: opStart, target: sup, node: n}))
 }
 
-// commotion invents several things that reach one supervisor at the same moment, in this order. living are its
+// commotion generates several events that reach one supervisor at the same moment, in this order. living are its
 // children.
 func (t *teller) commotion(sup string, living []string) (ops []op) {
 	if t.plain {
@@ -370,7 +370,7 @@ func (t *teller) commotion(sup string, living []string) (ops []op) {
 	return ops
 }
 
-// about invents a call about a child that has just been killed.
+// about generates a call about a child that has just been killed.
 func (t *teller) about(sup, child string) []op {
 	id := t.nodes[pathOf(child)].child.ID
 	if t.nodes[pathOf(sup)].dynamic() {

@@ -148,7 +148,7 @@ func (w *naiveWorld) do(o op) {
 	}
 }
 
-// settle lets everybody work until the given time. False means that they are busy beyond it.
+// settle runs all processes until the given time. False means that they are busy beyond it.
 func (w *naiveWorld) settle(until time.Time) bool {
 	for w.root != nil && !w.now.After(until) {
 		w.ring()
@@ -262,7 +262,7 @@ func naiveOutcome(b behaviour) error {
 	return nil
 }
 
-// die ends a process. Its supervisor and its children get a signal; nobody hears of what those children do then.
+// die ends a process. Its supervisor and its children get a signal; those children are no longer traced.
 func (p *naiveProc) die(reason error) {
 	p.dead, p.reason = true, reason
 	delete(p.w.alive, p.label)
@@ -750,7 +750,7 @@ func (s *naiveSup) failure(k *naiveKid, err error) error {
 
 var sinces = regexp.MustCompile(" since=[^ ]*")
 
-// plainly returns a trace without what this world does not have, and sorts the events by supervisor. Some orders are
+// plainly returns a trace without the events that this world doesn't model, and sorts the events by supervisor. Some orders are
 // left to chance and do not matter: when a death is recorded if the child died before it was to be stopped, and which
 // of several children that stop together is recorded first.
 func (w *naiveWorld) plainly(trace []string) (plain []string) {
@@ -852,7 +852,7 @@ func (s *naiveSup) text() string {
 	})
 }
 
-// spec is what a supervisor keeps of a child's spec; it keeps all of a template.
+// spec returns the part of a child's spec that a supervisor keeps; a template is kept whole.
 func (k *naiveKid) spec(s *naiveSup) ChildSpec {
 	spec := k.n.child
 	switch {

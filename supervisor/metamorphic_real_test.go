@@ -15,7 +15,7 @@ import (
 // realWorld tells a story to real supervisors and processes, in a testing/synctest bubble.
 //
 // Every callback, including those of supervisors, waits for its turn before it begins, and so does a supervisor that
-// continues after a start. When everybody waits, the story chooses who goes next. So the story decides the order of
+// continues after a start. When all processes are waiting, the story chooses which one runs next. So the story decides the order of
 // events, and can produce any possible order.
 type realWorld struct {
 	*house
@@ -26,7 +26,7 @@ type realWorld struct {
 	trace   []string
 	waiting []*realProc // for their turn
 	unseen  []*realProc // those whose death is not in the trace, in the order of their start
-	procs   []*realProc // all there have been, in the order of their start
+	procs   []*realProc // all processes so far, in start order
 	byLabel map[string]*realProc
 	byPID   map[*actors.PID]*realProc
 	answers []callResult
@@ -48,11 +48,11 @@ type realProc struct {
 	pid    *actors.PID
 	turn   chan struct{}
 	inside bool  // a callback runs or waits in the middle
-	ending error // what a worker that takes its time ends with
+	ending error // the exit reason of a worker that stops slowly
 
 	sup     *supervisor          // nil for a worker
 	running map[string]*realProc // its children with a process, by id, as its events tell
-	told    int                  // the events that told of this process: its start and its exit
+	told    int                  // the events about this process: its start and its exit
 }
 
 // house hosts one realWorld after the other, because a system costs more than a story.
@@ -250,7 +250,7 @@ func (w *realWorld) check(sup *realProc, e Event) {
 	}
 }
 
-// checkRest looks for supervisors that have not done what they had to, when everything is at rest.
+// checkRest checks that no supervisor has work left once the tree is idle.
 func (w *realWorld) checkRest() {
 	for _, p := range w.unseen {
 		if p.parent != nil && !p.parent.pid.Alive() && !errors.Is(p.parent.pid.Reason(), actors.Killed) {
@@ -319,7 +319,7 @@ func (g *guard) HandleStop(c *actors.Context, reason error) error {
 
 func (g *guard) Terminate(c *actors.Context, reason error) { g.impl.Terminate(c, reason) }
 
-// realWorker follows its behaviour and does what it is told.
+// realWorker follows its behaviour and executes commands.
 type realWorker struct {
 	actors.Base
 	w *realWorld
@@ -396,7 +396,7 @@ func (r *realWorker) HandleStop(c *actors.Context, reason error) error {
 	return nil
 }
 
-// do makes o happen. When it returns, nobody has run because of it, except to die of an exit signal.
+// do makes o happen. When it returns, no process has run as a result, except to die of an exit signal.
 func (w *realWorld) do(o op) {
 	w.mu.Lock()
 	target, child := w.byLabel[o.target], w.byLabel[o.child]
@@ -607,7 +607,7 @@ func errText(err error) string {
 	return " unknown: " + err.Error()
 }
 
-// end kills everybody who is left, and checks that nothing leaks.
+// end kills all remaining processes, and checks that nothing leaks.
 func (w *realWorld) end() error {
 	for _, p := range w.sys.Processes() {
 		if p != w.tap {

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// A story is a tree and what happens to it. Real supervisors with real processes play it (metamorphic_real_test.go) and,
+// A story is a tree and a sequence of events. Real supervisors with real processes play it (metamorphic_real_test.go) and,
 // if the order of events is never ambiguous, a simple supervisor written from OTP's cases (metamorphic_naive_test.go).
 // The two must agree on everything visible.
 
@@ -53,7 +53,7 @@ const (
 	funcIgnores // the start function returns ErrIgnore
 	funcPanics
 	funcNil   // the start function returns nothing
-	funcTaken // the start function finds a stranger under the name
+	funcTaken // the start function finds the name taken by another process
 	funcBoth  // the start function returns a process and an error
 	funcOwn   // the start function returns the supervisor
 	funcOther // the start function returns another child, if there is one
@@ -140,7 +140,7 @@ func (p *plans) change(o op) {
 	}
 }
 
-// These are the reasons of deaths and failed starts. A panic has only a text, because whoever panics makes its value.
+// These are the reasons of deaths and failed starts. A panic has only a text, because the panicking process creates the value.
 var (
 	errBoomed     = errors.New("boom")
 	errOther      = errors.New("other")
@@ -183,7 +183,7 @@ const (
 	opTurns            // a number of callbacks run
 	opRest             // all callbacks run
 	opAdvance          // time passes
-	opSettle           // time passes until nothing is left to happen
+	opSettle           // time passes until no timer is left
 )
 
 func (k opKind) String() string {

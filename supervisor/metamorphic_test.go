@@ -127,7 +127,7 @@ func (s *telling) atRandom() {
 	}
 }
 
-// plainly makes one thing happen, or several to one supervisor.
+// plainly plays one event, or several for the same supervisor.
 func (s *telling) plainly() {
 	t := s.teller
 	c := s.naiveCast()
@@ -190,7 +190,7 @@ func (s *telling) tellAll(ops []op) {
 	}
 }
 
-// tellOne makes o happen. When everything is at rest, it looks for mistakes.
+// tellOne makes o happen. Once everything is idle, it checks the invariants.
 func (s *telling) tellOne(o op) bool {
 	if s.naive != nil {
 		o = s.ahead(o)
@@ -245,7 +245,7 @@ func (s *telling) naively(o op, got []string) bool {
 	return s.agree(want, got)
 }
 
-// happen makes o happen in the real world. If everything comes to rest, it returns what can be seen then.
+// happen makes o happen in the real world. If everything becomes idle, it returns the observable state.
 func (s *telling) happen(o op) []string {
 	w := s.real
 	switch o.kind {
@@ -284,7 +284,7 @@ func (s *telling) run() bool {
 	return true
 }
 
-// settle lets everybody finish what there is to do now.
+// settle lets all processes finish their pending work.
 func (s *telling) settle() {
 	for n := 0; s.run(); n++ {
 		if n > 100_000 {

@@ -253,7 +253,7 @@ func TestOTP_child_specs(t *testing.T) {
 		}{
 			{"child without id", func(c *supervisor.ChildSpec) { c.ID = "" }},
 			{"no start function", func(c *supervisor.ChildSpec) { c.Start = nil }},
-			{"start function of another strategy", func(c *supervisor.ChildSpec) { c.StartWith = workers.StartWith }},
+			{"start function does not match the strategy", func(c *supervisor.ChildSpec) { c.StartWith = workers.StartWith }},
 			{"unknown restart type", func(c *supervisor.ChildSpec) { c.Restart = supervisor.Temporary + 1 }},
 			{"unknown restart type", func(c *supervisor.ChildSpec) { c.Restart = 255 }},
 			{"negative shutdown", shutdown(supervisor.Infinity - 1)},
@@ -293,7 +293,7 @@ func TestOTP_child_specs(t *testing.T) {
 			{"child without id", supervisor.ChildSpec{StartWith: workers.StartWith}},
 			{"no start function", supervisor.ChildSpec{ID: "a"}},
 			{"no start function", a},
-			{"start function of another strategy", with(simple, func(c *supervisor.ChildSpec) { c.Start = ignored })},
+			{"start function does not match the strategy", with(simple, func(c *supervisor.ChildSpec) { c.Start = ignored })},
 			{"negative shutdown", with(simple, shutdown(supervisor.Infinity-1))},
 		} {
 			require.Equal(t, wrong(template.spec.ID, template.problem), requireNoStart(t, parent, supervisor.New(supervisor.Spec{

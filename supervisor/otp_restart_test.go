@@ -32,7 +32,7 @@ func TestOTP_permanent_abnormal(t *testing.T) {
 // A transient child that ends normally stays down. Its spec stays, and RestartChild starts it again.
 func TestOTP_transient_normal(t *testing.T) { requireStaysDown(t, workers.Normal) }
 
-// So does one that shuts down, with or without a reason.
+// The same holds for a child that shuts down, with or without a reason.
 func TestOTP_transient_shutdown(t *testing.T) {
 	requireStaysDown(t, workers.Shutdown, workers.ShutdownWith(errInfo))
 }
@@ -45,12 +45,12 @@ func TestOTP_transient_abnormal(t *testing.T) {
 // A temporary child that ends normally is forgotten, with its spec, and its id can be used again.
 func TestOTP_temporary_normal(t *testing.T) { requireIsGone(t, workers.Normal) }
 
-// So is one that shuts down, with or without a reason.
+// The same holds for a child that shuts down, with or without a reason.
 func TestOTP_temporary_shutdown(t *testing.T) {
 	requireIsGone(t, workers.Shutdown, workers.ShutdownWith(errInfo))
 }
 
-// So is one that crashes.
+// The same holds for a child that crashes.
 func TestOTP_temporary_abnormal(t *testing.T) { requireIsGone(t, workers.Abnormal, workers.Kill) }
 
 // requireRestarts ends a child in each of these ways, and expects a new process each time.
@@ -185,8 +185,7 @@ func TestOTP_temporary_bystander(t *testing.T) {
 }
 
 // The supervisor does not keep the start arguments of a temporary child, which it never restarts: their memory can be
-// freed as soon as the child runs. It must keep those of other children; OTP's case compares the two. OTP checks the
-// size of the supervisor's state; here a weak pointer tells whether anything still holds the load.
+// freed as soon as the child runs. It must keep those of other children; OTP's case compares the two. OTP checks the size of the supervisor's state; here a weak pointer tells whether anything still holds the payload.
 func TestOTP_do_not_save_start_parameters_for_temporary_children(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForOne, supervisor.OneForAll, supervisor.RestForOne} {
 		for _, restart := range []supervisor.Restart{supervisor.Permanent, supervisor.Transient, supervisor.Temporary} {
@@ -242,7 +241,7 @@ func startLoaded(
 	return sup, loads
 }
 
-// requireKept checks whether anything still holds the loads.
+// requireKept checks whether anything still references the payloads.
 func requireKept(t testing.TB, kept bool, loads []weak.Pointer[load]) {
 	t.Helper()
 	runtime.GC()

@@ -248,7 +248,7 @@ func TestOTP_simple_one_for_one_corruption(t *testing.T) {
 	}
 }
 
-// startLoad lets a template be started with a load, which the process does not keep.
+// startLoad lets a template be started with a payload, which the process does not keep.
 func startLoad(template *supervisor.ChildSpec) {
 	template.StartWith = func(c *actors.Context, arg any) (*actors.PID, error) {
 		arg.(*load)[0]++
@@ -256,7 +256,7 @@ func startLoad(template *supervisor.ChildSpec) {
 	}
 }
 
-// addLoad starts a child with a load that nobody else has.
+// addLoad starts a child with a payload that nothing else references.
 //
 //go:noinline
 func addLoad(t *testing.T, sup *actors.PID) (*actors.PID, weak.Pointer[load]) {

@@ -108,7 +108,7 @@ func TestOTP_sup_start_normal(t *testing.T) {
 	})
 }
 
-// If a supervisor's start is ignored, only the answer says so; nobody hears of a failure.
+// If a supervisor's start is ignored, only the answer says so; no failure is reported.
 func TestOTP_sup_start_ignore_init(t *testing.T) {
 	inBubble(t, func(t *testing.T, sys *actors.System, parent *workers.Parent) {
 		sup := supervisor.NewFunc(func(*actors.Context) (supervisor.Spec, error) {

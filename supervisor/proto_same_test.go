@@ -367,7 +367,7 @@ func allRows() map[string]sameRow {
 
 var stopping = actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Directive { return actor.StopDirective })
 
-// tell tells a row's story, and returns what has happened. Dead letters come last, because their order relative to a restart is open.
+// tell plays a row's story, and returns the recorded events. Dead letters come last, because their order relative to a restart is open.
 func (row sameRow) tell(t *testing.T, spawn func(s *subject, props *actor.Props) *actor.PID) (happened string) {
 	inHousehold(t, func(_ *testing.T, f *household) {
 		s, dead := &subject{household: f}, new(household)

@@ -238,7 +238,7 @@ func (c ChildSpec) validate(sup *Spec) (ChildSpec, error) {
 	case !start:
 		return bad("no start function")
 	case other:
-		return bad("start function of another strategy")
+		return bad("start function does not match the strategy")
 	case c.Restart > Temporary:
 		return bad("unknown restart type")
 	case c.Shutdown < Infinity:
@@ -269,7 +269,7 @@ func name[T ~uint8](v T, names ...string) string {
 
 // SpecError says what is wrong with a Spec or ChildSpec.
 type SpecError struct {
-	// Supervisor is Spec.Name. Child is the child's ID, or empty if the mistake is in the supervisor's own fields.
+	// Supervisor is Spec.Name. Child is the child's ID, or empty if the error is in the supervisor's own fields.
 	Supervisor, Child string
 	Problem           string
 }

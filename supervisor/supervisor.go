@@ -263,7 +263,7 @@ func (s *supervisor) stop(c *actors.Context, pid *actors.PID, how Shutdown) {
 	}
 }
 
-// bury releases what was kept for a dead child, and records it if it lingers.
+// bury releases the resources of a dead child, and records it if it lingers.
 func (s *supervisor) bury(c *actors.Context, pid *actors.PID) {
 	if w, ok := s.waiting[pid]; ok {
 		c.Demonitor(w.ref)

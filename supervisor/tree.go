@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// ChildInfo is what a supervisor knows about a child.
+// ChildInfo describes a supervisor's child.
 type ChildInfo struct {
 	// ID is empty for a dynamic child.
 	ID string
@@ -122,7 +122,7 @@ func (a *asking) hear(n *Node, v any, err error) {
 	}
 }
 
-// fill adds what a supervisor says about itself and its children.
+// fill adds a supervisor's description of itself and its children.
 func (n *Node) fill(l listing) {
 	n.Supervisor = &l.info
 	n.Children = make([]Node, len(l.children))

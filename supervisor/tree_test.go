@@ -74,8 +74,7 @@ func TestEscalation(t *testing.T) {
 	require.True(t, top.Alive())
 }
 
-// Processes anywhere in a tree are killed from several sides at once. Afterwards the tree is whole again: every child
-// once, under its name, and nobody else.
+// Processes anywhere in a tree are killed from several sides at once. Afterwards the tree is complete again: each child runs once under its name, and no other process is left.
 func TestTreeUnderStress(t *testing.T) {
 	sys := newSystem(t)
 	const plenty = 1 << 30

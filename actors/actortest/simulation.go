@@ -14,7 +14,7 @@ import (
 // and the program: the same seed gives the same run. It works only inside a testing/synctest bubble, where it can tell
 // that every goroutine is blocked.
 //
-// Nothing runs by itself. [Simulation.Run] runs the processes until all are idle or waiting, and [Simulation.Do] runs a
+// Nothing runs until the test asks for it. [Simulation.Run] runs the processes until all are idle or waiting, and [Simulation.Do] runs a
 // function alongside them, as a plain goroutine that may start, call and stop processes. Take the time from a [Clock]
 // and advance it between runs, because timers of the bubble that are due at the same moment fire in random order. If
 // processes wait for each other outside package actors, on a channel for example, they must say so: see
@@ -40,8 +40,7 @@ type Simulation struct {
 
 var _ actors.Resumer = (*Simulation)(nil)
 
-// turn is something that can run now. Scheduled functions are identified by the order in which they were scheduled,
-// resumed waiters by who they are, because the order in which they wake up is random.
+// turn is something that can run now. Scheduled functions are identified by the order in which they were scheduled, resumed waiters by their identity, because the order in which they wake up is random.
 type turn struct {
 	waited bool
 	key    uint64

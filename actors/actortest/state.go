@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// State runs look on a process's state, between two callbacks, and returns its result, which should be a copy. The test
+// State calls a function with a process's state, between two callbacks, and returns its result, which should be a copy. The test
 // fails if the process is dead, busy for too long, or not a P. See actors.Inspect.
 func State[P actors.Process, T any](t testing.TB, pid *actors.PID, look func(P) T) T {
 	t.Helper()

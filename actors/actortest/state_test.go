@@ -40,14 +40,14 @@ func TestStateAndReplace(t *testing.T) {
 	require.True(t, run(func(t testing.TB) { actortest.State(t, pid, count) }))
 }
 
-// A process that waits for requests in a simulation takes turns with the others: nothing runs beside it, and every run
+// A process that waits for requests in a simulation takes turns with the others: nothing runs concurrently, and every run
 // has the same order.
 func TestSimulationOfRequests(t *testing.T) {
 	bargain := func(t *testing.T, seed uint64) (trace string) {
 		synctest.Test(t, func(t *testing.T) {
 			sim := actortest.NewSimulation(seed)
 			sys := actors.NewSystem(actors.Options{Dispatcher: sim, Clock: actortest.NewClock(time.Unix(0, 0))})
-			var out strings.Builder // not locked: at most one writes
+			var out strings.Builder // no lock needed: there is at most one writer
 			var sellers, buyers []*actors.PID
 			sim.Do(func() {
 				for i := range 3 {

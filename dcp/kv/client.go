@@ -82,7 +82,7 @@ type call struct {
 	abandoned bool
 	overrun   bool // there were too many answers; they are lost
 
-	ready chan struct{} // has a token when the caller has something to do
+	ready chan struct{} // signalled when the caller has work to do
 }
 
 // Connect connects to a node and selects bucket, unless the name is empty. Errors are *[ConnectError].
@@ -321,7 +321,7 @@ func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
 // answer passes an answer to its call. further is the result of [furtherStats].
 func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	if !f.IsResponse() {
-		return &ProtocolError{Answer: f.String(), Why: "request from the node"}
+		return &ProtocolError{Answer: f.String(), Why: "unexpected request from the node"}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -251,8 +251,7 @@ func groups(answers map[string][]string) reply {
 	}
 }
 
-// What engines call the high seqno of a copy can be the end of the snapshot that it is receiving. To know whether
-// everything has arrived, look at what has arrived.
+// The high seqno that an engine reports can be the end of a snapshot that it is still receiving. Only the last received seqno shows whether everything has arrived.
 func TestVBucketSeqnoReturnsTheLastReceivedSeqno(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
@@ -410,7 +409,7 @@ func TestTakeoverEstimate(t *testing.T) {
 	assert.Equal(t, kv.Estimate{Status: "connection_does_not_exist"}, got)
 }
 
-// A missing figure is not 0: whoever waits for 0 would be done at once.
+// A missing statistic must not be read as 0, or a wait for 0 would end at once.
 func TestAMissingStatisticIsAnError(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()

@@ -32,7 +32,7 @@ var (
 	ErrClosed = errors.New("connection closed")
 	// ErrPlainRefused means that the password was not sent, because the connection is not encrypted and
 	// Endpoint.AllowPlainAuth is not set.
-	ErrPlainRefused = errors.New("the password was not sent, because SASL PLAIN would show it to whoever listens there: use TLS, or set allow_plain_auth to send it anyway")
+	ErrPlainRefused = errors.New("the password was not sent, because SASL PLAIN would expose it to eavesdroppers: use TLS, or set allow_plain_auth to send it anyway")
 	// ErrServerUnproven means that the node did not prove, as SCRAM requires, that it knows the password. The node is either an impostor or does not
 	// implement SCRAM.
 	ErrServerUnproven = errors.New("the node did not prove that it knows the password")

@@ -240,7 +240,7 @@ func TestANilConnectionFromTheDialerIsAnError(t *testing.T) {
 	assert.Equal(t, kv.StepDial, step(t, err))
 }
 
-// Dialers that wrap a connection, or return a *tls.Conn, may give something that is not nil with their error.
+// Dialers that wrap a connection, or return a *tls.Conn, may return a non-nil connection with their error.
 func TestAConnectionReturnedWithADialErrorIsIgnored(t *testing.T) {
 	ep := kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: func(context.Context, string, string) (net.Conn, error) {
 		return struct{ net.Conn }{}, net.ErrClosed
@@ -327,7 +327,7 @@ func newLogin(t testing.TB, m kv.Mechanism, hash scram.HashGeneratorFcn, user, p
 	return server.NewConversation()
 }
 
-// The length in a header is only a claim; it must not cost us memory.
+// The length in a header is untrusted, and must not cause an allocation.
 func TestAHugeFrameLengthIsAlwaysRefused(t *testing.T) {
 	for _, claim := range []uint32{64<<10 + 1, 1 << 20, 1 << 31, 1<<32 - 1} {
 		s := newServer(t)

@@ -116,7 +116,7 @@ func TestNegotiateDCPRequestsOnlyAllowedFeaturesAndReturnsTheGrantedOnes(t *test
 	}
 }
 
-// Granted features change how a connection works, so the question must not be asked on the one in use.
+// Granted features change how a connection works, so they must not be probed on the connection in use.
 func TestASessionAsksForFeaturesOnAConnectionOfItsOwn(t *testing.T) {
 	s := newServer(t)
 	session := kv.NewSession(s.endpoint(), "orders", nil)

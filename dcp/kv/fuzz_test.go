@@ -20,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// tape is a peer that says the same thing, a few bytes at a time, whatever it is sent.
+// tape is a peer that replays fixed data, a few bytes at a time, and ignores its input.
 type tape struct {
 	net.Conn // nil: nothing else may be used
 	says     *bytes.Reader
@@ -45,7 +45,7 @@ func (p *tape) endpoint(mechanisms ...Mechanism) Endpoint {
 }
 
 // FuzzHandshake lets a peer send anything. Connecting must end, with a connection or with a typed error that does not
-// quote the password. It must not read a byte too many, must use little memory, and must close what it does not return.
+// quote the password. It must not read a byte too many, must use little memory, and must close the connection on failure.
 func FuzzHandshake(f *testing.F) {
 	for _, answers := range recordedAnswers(f) {
 		f.Add(answers, false, uint8(1))

@@ -269,7 +269,7 @@ func badChallenge(challenge, nonce string) (why string) {
 		return "the challenge has no number of iterations"
 	}
 	if iterations < minIterations || iterations > maxIterations {
-		return fmt.Sprintf("the challenge asks for %d iterations, allowed are %d to %d", iterations, minIterations, maxIterations)
+		return fmt.Sprintf("the challenge asks for %d iterations, must be %d to %d", iterations, minIterations, maxIterations)
 	}
 	return ""
 }
@@ -282,7 +282,7 @@ func (c *scramConversation) verify(final string) error {
 	return nil
 }
 
-// secrets is what a connection has sent that no error may repeat: the password first, then the messages of the login. A
+// secrets holds the sent data that must never appear in an error: the password first, then the messages of the login. A
 // peer that does not speak the protocol may echo anything at any time, and then it is parsed as a frame header.
 type secrets [][]byte
 

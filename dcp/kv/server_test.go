@@ -27,7 +27,7 @@ type reply func(conn net.Conn, request mcbp.Frame) [][]byte
 type server struct {
 	t       testing.TB
 	replies map[mcbp.Opcode]reply
-	wrap    func(near, far net.Conn) (client, node net.Conn) // what lies between the two ends
+	wrap    func(near, far net.Conn) (client, node net.Conn) // the transport between the two ends
 
 	user     string
 	password string

@@ -153,7 +153,7 @@ func TestASessionIsToldThatItsNodeIsBack(t *testing.T) {
 	})
 }
 
-// As after a change of the manager's configuration.
+// This simulates a change of the manager's configuration.
 func TestASessionConnectsToWhereItsEndpointIsNow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		before, after := newServer(t), newServer(t)

@@ -175,8 +175,7 @@ func (c *Client) VBucketStates(ctx context.Context) (map[uint16]VBucketInfo, err
 	return read.infos(), nil
 }
 
-// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not say where the previous
-// snapshot in memory ended, but a copy was complete where its disk says so, and up to the durable writes that it has
+// persistedSnapshot is the snapshot that contains a copy's newest seqno on disk. Engines do not say where the previous snapshot in memory ended, but a copy was complete at the end of its last persisted snapshot, and up to the durable writes that it has
 // acknowledged.
 type persistedSnapshot struct{ start, end uint64 }
 

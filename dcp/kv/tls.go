@@ -105,7 +105,7 @@ type TLSPaths struct {
 // TLSFiles is a TLS configuration that is reloaded when its files change. To renew certificates, replace the files. New connections use the new
 // files; open ones continue. Use its Config as the TLSSource of endpoints. Safe for concurrent use.
 //
-// Files that cannot be used, because of a mistake or because they are just being replaced, do not take effect: the last
+// Files that cannot be used, because they are invalid or because they are just being replaced, do not take effect: the last
 // good ones stay in use, and one line is logged.
 type TLSFiles struct {
 	paths TLSPaths

@@ -134,7 +134,7 @@ func TestAClientCertificateAloneAuthenticates(t *testing.T) {
 	}
 }
 
-// Whatever the configuration allows.
+// This holds even if the configuration allows older versions.
 func TestTLSBelow12IsRefused(t *testing.T) {
 	ca := newAuthority(t)
 	for _, version := range []uint16{tls.VersionTLS10, tls.VersionTLS11} {

@@ -155,7 +155,7 @@ func TestFilesThatCannotBeUsedLeaveTheLastGoodOnesInForce(t *testing.T) {
 
 func err2text(err error) string { return fmt.Sprintf("%v %+v %#v", err, err, err) }
 
-// replace replaces a file by something else.
+// replace replaces a file with other content.
 func (f *tlsFolder) replace(path string, by func(path string) error) {
 	require.NoError(f.t, os.Remove(path))
 	require.NoError(f.t, by(path))

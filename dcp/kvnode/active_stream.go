@@ -42,8 +42,7 @@ type activeStream struct {
 	buffer   []entry
 	captured uint64
 	marked   uint64
-	// whole is the seqno up to which the consumer lacks nothing that the vbucket had, once it has received what was
-	// captured; from is the previous whole.
+	// whole is the seqno up to which the consumer is complete once it has received the captured items; from is its previous value.
 	whole, from uint64
 	markers     int
 }
@@ -61,7 +60,7 @@ func newActiveStream(p *producer, v *vbucket, r mcbp.StreamRequest, filter *stre
 		syncWrites: p.settings.syncWrites, flatEvents: p.settings.flatEvents, filter: filter,
 	}
 	if r.Start < r.SnapEnd {
-		s.whole = r.SnapStart // the snapshot does not contain what ended inside it
+		s.whole = r.SnapStart // the snapshot omits writes that were completed inside it
 	}
 	if s.syncWrites {
 		s.node = p.settings.consumerName
@@ -151,8 +150,7 @@ func (s *activeStream) advance() (again bool) {
 	return true
 }
 
-// capture takes all items since the last capture as one snapshot, and announces it. Taken at one moment, they are the
-// state at that moment, whatever happens to the documents until all of it is sent. A snapshot may reach beyond
+// capture takes all items since the last capture as one snapshot, and announces it. They are captured atomically, so later changes to the documents don't affect the snapshot while it is sent. A snapshot may reach beyond
 // the stream's end seqno: cut off there, it would lack the documents that were written both before and after.
 func (s *activeStream) capture() bool {
 	v := s.vb

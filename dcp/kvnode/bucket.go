@@ -40,7 +40,7 @@ type bucket struct {
 	undecided atomic.Int64
 	// held is the number of requests that wait for a pending copy.
 	held atomic.Int64
-	// uuid is what CREATE_BUCKET gave this load of the bucket. It isn't stored.
+	// uuid is the ID that CREATE_BUCKET gave this incarnation of the bucket. It isn't stored.
 	uuid string
 	// traffic means that clients may store documents.
 	traffic atomic.Bool
@@ -302,7 +302,7 @@ type bucketSettings struct {
 	documentSettings
 }
 
-// documentSettings are a bucket's rules for what clients store.
+// documentSettings are a bucket's rules for clients' writes.
 type documentSettings struct {
 	// MaxItem is the size of the largest value, in bytes; 0 for the usual limit.
 	MaxItem int `json:"max_item_size,omitempty"`
@@ -315,7 +315,7 @@ type documentSettings struct {
 	DurableCopies uint64 `json:"-"`
 }
 
-// bucketChoices are the values that engines accept for some settings. Not all make a difference here.
+// bucketChoices are the values that engines accept for some settings. Some of them have no effect on this node.
 var bucketChoices = map[string][]string{
 	"bucket_type":           {"persistent", "ephemeral"},
 	"ephemeral_full_policy": {"auto_delete", "fail_new_data"},
@@ -436,7 +436,7 @@ func bucketInQuestion(f mcbp.Frame) (name string, ok bool) {
 	return name, group == bucketDetailsGroup
 }
 
-// bucketDetails is what the node says of a bucket. One in warm-up is "ready", because it can be selected.
+// bucketDetails is the node's description of a bucket. A bucket in warm-up is "ready", because it can be selected.
 type bucketDetails struct {
 	Name    string `json:"name"`
 	State   string `json:"state"`
@@ -488,8 +488,7 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 
 // A bucket has three limits. Clients may fill it up to the first; beyond that they get a temporary failure, because the
 // rest is for replication. A document that could never fit is refused for good. At the quota, consumers stop
-// acknowledging, so that producers stop sending once the buffers are full. That bounds what a peer can make the node
-// store; one that does not stop loses its connection.
+// acknowledging, so that producers stop sending once the buffers are full. That bounds the data that a peer can make the node store; a peer that keeps sending is disconnected.
 
 // clientShare is the part of the quota that clients may fill, in per cent.
 const clientShare = 93

@@ -59,8 +59,7 @@ func (n *Node) configOf(b *bucket) *clusterConfig {
 	return b.config.Load()
 }
 
-// getClusterConfig answers GET_CLUSTER_CONFIG with the configuration of the selected bucket, or the node's. If the
-// client says which one it has, and that is not older, the answer is empty.
+// getClusterConfig answers GET_CLUSTER_CONFIG with the configuration of the selected bucket, or the node's. The answer is empty if the client already has this version or a newer one.
 func (c *conn) getClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	if f.ExtrasLen() > 0 && configIn(f).revision < 1 {
 		return c.answer(f, mcbp.StatusInvalid)
@@ -121,7 +120,7 @@ func (c *conn) announce() {
 	}
 }
 
-// announce tells every interested client with the bucket selected that there is a new configuration. For those without
+// announce tells every interested client with the bucket selected that there is a new configuration. For clients without
 // a bucket, b is nil and the configuration is the node's. It never blocks.
 func (n *Node) announce(b *bucket) {
 	n.mu.Lock()
@@ -385,7 +384,7 @@ func (b *bucket) endAlone(cleared bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// clearUnused deletes all vbuckets unless one has ever had a document. Damaged ones count as if they had. The caller holds
+// clearUnused deletes all vbuckets unless one has ever had a document. Damaged vbuckets count as having had documents. The caller holds
 // admin.
 func (b *bucket) clearUnused() bool {
 	used := func(v *vbucket) bool { return v.high > 0 || v.state != mcbp.VBucketActive }

@@ -201,7 +201,7 @@ func TestClientsAreToldOfANewConfiguration(t *testing.T) {
 	admin.ok(clusterConfig(testBucket, 1, 5, `{"rev":5}`))
 	admin.ok(clusterConfig(testBucket, 1, 6, `{"rev":6}`))
 	_, version = c.announced()
-	assert.Equal(t, "00000000000000010000000000000006", version, "the same once more is no news")
+	assert.Equal(t, "00000000000000010000000000000006", version, "a repeated configuration is not announced")
 
 	admin.ok(clusterConfig("other", 1, 7, `{}`))
 	bucket, version = other.announced()
@@ -221,7 +221,7 @@ func TestClientsAreToldOfANewConfiguration(t *testing.T) {
 	}
 }
 
-// Clients are only told if they accept requests, and no longer once they opt out.
+// Clients are only notified if they accept requests, and no longer once they opt out.
 func TestAnnouncementsAreNegotiated(t *testing.T) {
 	n := startNode(t, "n0")
 	admin, c := login(t, n), login(t, n)
@@ -242,7 +242,7 @@ func TestAnnouncementsAreNegotiated(t *testing.T) {
 	plain.closed()
 }
 
-// A DCP connection can be told too, although another goroutine writes there.
+// A DCP connection can be notified too, although another goroutine writes there.
 func TestADCPConnectionIsToldOfANewConfiguration(t *testing.T) {
 	n := startNode(t, "n0")
 	admin, c := login(t, n), login(t, n, mcbp.FeatureDuplex, mcbp.FeatureClusterMapPushBrief)

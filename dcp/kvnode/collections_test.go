@@ -41,7 +41,7 @@ func TestADroppedCollectionNeedsNoMemory(t *testing.T) {
 	assert.JSONEq(t, string(withCollections(2)), string(text))
 }
 
-// A collection may be dropped and created again with the same id while a replica is away. What the first one had is gone.
+// A collection may be dropped and created again with the same id while a replica is away. The documents of the first collection are gone.
 func TestAReplicaDropsTheOldDocumentsOfACollection(t *testing.T) {
 	p := pairOf(t, 7)
 	a := login(t, p.n0, mcbp.FeatureCollections)
@@ -58,7 +58,7 @@ func TestAReplicaDropsTheOldDocumentsOfACollection(t *testing.T) {
 	assert.Equal(t, "1", p.b.stat("vbucket-details", 7, "num_items"))
 }
 
-// Whatever happens to collections and copies, a node finds on its disk what it has written there.
+// After any change to collections and copies, a node can read back everything that it has written to disk.
 func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 	long.Only(t)
 	random := seeds.Rand()
@@ -126,8 +126,7 @@ func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 	}
 }
 
-// Engines 8.0 keep no manifest on the disk, and take the one in CREATE_BUCKET. Those of version 7.2 find theirs again. What
-// the copies have is there in any case.
+// Engines 8.0 keep no manifest on the disk, and take the one in CREATE_BUCKET. Those of version 7.2 find theirs again. The copies keep their own collections in any case.
 func TestARestartRestoresTheInitialManifest(t *testing.T) {
 	for _, c := range []struct {
 		name    string
@@ -179,7 +178,7 @@ func TestAManagedBucketLosesItsManifestInARestart(t *testing.T) {
 	assert.NotContains(t, string(text), `"c8"`)
 }
 
-// Without a manager nobody else has them.
+// Without a manager, only the node has the collections.
 func TestAStandaloneNodeKeepsItsCollections(t *testing.T) {
 	n := startNode(t, "n0", onDisks(t), func(o *kvnode.Options) { o.BucketsOnDemand = true })
 	_, err := n.ServeAlone(t.Context(), "mine", 8)

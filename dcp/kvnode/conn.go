@@ -32,7 +32,7 @@ var (
 	errBadMagic      = errors.New("kvnode: unexpected magic")
 	errStrayAnswer   = errors.New("kvnode: unexpected answer")
 	errOverrun       = errors.New("kvnode: more documents than fit into the bucket's quota and the buffer")
-	errWrongEnd      = errors.New("kvnode: a request for the other end of a replication")
+	errWrongEnd      = errors.New("kvnode: request is not valid for this connection's DCP role")
 	errNoPrepare     = errors.New("kvnode: commit without a prepare")
 	errQuit          = errors.New("kvnode: the peer has sent QUIT")
 )
@@ -240,7 +240,7 @@ func (c *conn) relieve() {
 	c.out.waitBelow(outboxLimit)
 }
 
-// flush writes what is pending. On an error it closes the connection, which the reader notices.
+// flush writes the pending output. On an error it closes the connection, which the reader notices.
 func (c *conn) flush() {
 	if err := c.out.flush(c.writer()); err != nil {
 		c.close()
@@ -270,7 +270,7 @@ func (c *conn) lastWrite() time.Time { return time.Unix(0, c.wrote.Load()) }
 // signal wakes the pump. It never blocks.
 func (c *conn) signal() { wake(c.wake) }
 
-// wake puts a token into a channel with room for one, unless there is one already.
+// wake signals a channel of capacity 1 without blocking.
 func wake(sleeper chan<- struct{}) {
 	select {
 	case sleeper <- struct{}{}:
@@ -374,7 +374,7 @@ func (r *frameReader) next(maxBody uint32) (f mcbp.Frame, ok bool, err error) {
 	return f, true, nil
 }
 
-// fill reads what is available, and blocks until there is something. Call it only after next has returned ok false.
+// fill blocks until data is available, and reads it. Call it only after next has returned ok false.
 func (r *frameReader) fill() error {
 	r.makeRoom()
 	n, err := r.r.Read(r.buf[r.to:])
@@ -406,8 +406,8 @@ func (r *frameReader) makeRoom() {
 // outboxKeep is the largest buffer, in bytes, that an outbox keeps between writes.
 const outboxKeep = 1 << 20
 
-// outbox collects what a connection has to send, so that many small frames go out with one write. Any goroutine may
-// append. Whoever flushes first writes for everybody, and the lock is not held while writing.
+// outbox buffers a connection's output, so that many small frames go out with one write. Any goroutine may
+// append. The first goroutine to flush writes the frames of all, and the lock is not held while writing.
 type outbox struct {
 	mu      sync.Mutex
 	changed sync.Cond

@@ -396,7 +396,7 @@ type passiveStream struct {
 	// requested means that a STREAM_REQ was sent; start is the seqno in the last one.
 	requested bool
 	start     uint64
-	// A closed stream ignores what still arrives for it.
+	// A closed stream ignores any further messages.
 	closed bool
 	// last is the newest seqno received. If confirm is set, the snapshot must be confirmed at ackAt.
 	last    uint64

@@ -72,8 +72,7 @@ func dump(t testing.TB, n *kvnode.Node, vb uint16) copyOf {
 	}
 }
 
-// claims asks a replica up to where it has everything, which its STREAM_REQ says: inside a snapshot it may lack what
-// the snapshot replaces later. The stream of a closed connection may stay for a while.
+// claims returns the seqno up to which a replica is complete, according to its STREAM_REQ. Inside a snapshot, it may lack versions that were deduplicated. The stream of a closed connection may stay for a while.
 func claims(t testing.TB, n *kvnode.Node, vb uint16) (upTo uint64) {
 	t.Helper()
 	c := openDCP(t, n, kvnode.RoleConsumer, "claims", "")
@@ -99,7 +98,7 @@ func claims(t testing.TB, n *kvnode.Node, vb uint16) (upTo uint64) {
 	}
 }
 
-// upper is how far a copy has the history of a UUID; ok is false if it has none of it.
+// upper returns the seqno up to which a copy has the history of a UUID; ok is false if it has none of it.
 func (c copyOf) upper(uuid uint64) (seqno uint64, ok bool) {
 	for i, e := range c.log {
 		if e.UUID != uuid {
@@ -152,8 +151,7 @@ type crashing struct {
 	// acked and durable are what each vbucket's writer knows: the acknowledged versions, and those before a
 	// SEQNO_PERSISTENCE.
 	acked, durable []map[string]version
-	// hopes is what each vbucket's durable writers know. kept decides which attempts must be there once everything is
-	// connected again, and what describes what has happened.
+	// hopes records the attempts of each vbucket's durable writers. kept selects the attempts that must survive once everything is reconnected, and what describes the fault.
 	hopes  [][]hopes
 	kept   []func(attempt) bool
 	what   []string
@@ -471,8 +469,7 @@ type attempt struct {
 // onEveryDisk is the level of attempts that are on the disk of every copy.
 const onEveryDisk mcbp.DurabilityLevel = 0xff
 
-// hopes has the attempts for each key since everything was on every disk, oldest first. The first one is what was there
-// then.
+// hopes has the attempts for each key since everything was on every disk, oldest first. The first entry is the version at that time.
 type hopes map[string][]attempt
 
 const (
@@ -527,7 +524,7 @@ func (k *crashing) durableWriter(vb int, h hopes, keys []string, rng *rand.Rand,
 	}
 }
 
-// possible returns the attempts of which one must be there: the newest that must have been kept, and all later ones.
+// possible returns the attempts that the key may show: the newest one that must have survived, and all later ones.
 func possible(list []attempt, kept func(attempt) bool) []attempt {
 	for i, a := range slices.Backward(list) {
 		if a.level == onEveryDisk || a.acked && kept(a) {
@@ -538,7 +535,7 @@ func possible(list []attempt, kept func(attempt) bool) []attempt {
 }
 
 // keeps decides which attempts the levels guarantee when a vbucket's active changes from old to next, and nodes have
-// gone down as how says. What was in the memory of a killed node is gone, what was on its disk is not. An active has on
+// gone down as how says. A killed node loses its memory, but keeps its disk. An active has on
 // disk what it acknowledged as persisted there; other copies may have started from nothing in an earlier cycle.
 func (k *crashing) keeps(old, next int, how []string) func(attempt) bool {
 	killed := 0
@@ -587,8 +584,7 @@ func (k *crashing) decided(vb int) {
 	}
 }
 
-// verify looks for lost durable writes once all copies are equal. With onDisk, everything is on every disk, so what is
-// there now will stay.
+// verify looks for lost durable writes once all copies are equal. With onDisk, everything is on every disk, so the current data must survive.
 func (k *crashing) verify(vb int, onDisk bool) {
 	c := login(k.t, k.nodes[k.active[vb]])
 	defer c.socket.Close()

@@ -365,7 +365,7 @@ func TestWhatIsDeletedStaysDeleted(t *testing.T) {
 
 // A rollback is stored together with what follows it: after a restart, nothing of the abandoned branch is left.
 func TestARollbackReachesTheDisk(t *testing.T) {
-	for _, changed := range []bool{false, true} { // a copy that is only ahead goes back a little, a different one to nothing
+	for _, changed := range []bool{false, true} { // a copy that is only ahead rolls back a little, a diverged one to zero
 		p := pairWith(t, onDisks(t), 7)
 		p.a.set(7, "both", "1")
 		p.r.open(7, 0)
@@ -423,7 +423,7 @@ func TestAReplicaComesBackInsideItsSnapshot(t *testing.T) {
 	assert.Greater(t, admin.set(7, "k", "v").CAS(), uint64(farCAS))
 }
 
-// askedContext tells when somebody begins to wait for its end.
+// askedContext signals when a caller starts to wait for its end.
 type askedContext struct {
 	context.Context
 	tell func()
@@ -674,10 +674,10 @@ func TestACorruptDocumentInvalidatesItsVBucket(t *testing.T) {
 		pairs, _ := c.stats("warmup")
 		assert.Contains(t, pairs["vb_3:damaged"], `"key-19"`)
 		require.NoError(t, n.Close())
-		n, err = d.start() // it is still to be seen after the next start
+		n, err = d.start() // the damage is still reported after the next start
 	}
 	c := d.client(n)
-	c.setVBucket(3, mcbp.VBucketActive) // somebody does without the documents
+	c.setVBucket(3, mcbp.VBucketActive) // an operator accepts the loss of the documents
 	pairs, _ := c.stats("warmup")
 	assert.NotContains(t, pairs, "vb_3:damaged")
 	require.NoError(t, n.Close())
@@ -718,7 +718,7 @@ func TestADamagedReplicaIsFilledAgain(t *testing.T) {
 	assert.NotContains(t, pairs, "vb_7:damaged")
 }
 
-// A bucket of which nothing can be read is named. The node serves the others, and nobody gets an empty one of that name.
+// A completely unreadable bucket is reported by name. The node serves the other buckets, and creates no empty bucket of that name.
 func TestAnUnreadableFileIsNamed(t *testing.T) {
 	d := newDamaged(t)
 	for what, content := range map[string][]byte{
@@ -743,8 +743,7 @@ func TestAnUnreadableFileIsNamed(t *testing.T) {
 	require.NoError(t, n.Close())
 }
 
-// If the page that names the newest transaction is damaged, the file is as it was before. Somebody may have been told that
-// the writes in it are persisted.
+// If the page that names the newest transaction is damaged, the file is as it was before. Its writes may already have been reported as persisted.
 func TestALostTransactionIsNamed(t *testing.T) {
 	d := newDamaged(t)
 	n, err := d.start()
@@ -757,7 +756,7 @@ func TestALostTransactionIsNamed(t *testing.T) {
 	require.NoError(t, n.Close())
 	whole, err := os.ReadFile(d.file)
 	require.NoError(t, err)
-	const txid = 64 // where the number of the transaction is in such a page
+	const txid = 64 // the offset of the transaction ID in a meta page
 	newest := 0
 	if binary.NativeEndian.Uint64(whole[os.Getpagesize()+txid:]) > binary.NativeEndian.Uint64(whole[txid:]) {
 		newest = os.Getpagesize()

@@ -22,14 +22,13 @@
 //
 // With [Options.Dir] every bucket has a file. Changes are written in the background, vbucket by vbucket, each as a
 // consistent whole: documents, state, topology, failover log, seqnos and snapshot as they were at one moment. The disk
-// lags behind as a fast disk does, or as a slow one with [Node.SetDiskRate]. Seqnos count as persisted when they are
-// there.
+// lags behind as a fast disk does, or as a slow one with [Node.SetDiskRate]. Seqnos count as persisted once they are on disk.
 //
 // [Node.Kill] takes a node down as if its process had died, [Node.Stop] cleanly; [Node.Restart] brings it back on the
 // same port. A copy comes back as it was on disk: after a kill, that is a state from a moment earlier. If it is active,
 // it then starts a new entry in its failover log, and replicas that are ahead roll back. Buckets warm up first.
 //
-// [Node.Warm] reports what cannot be read any more; it stays on disk. A damaged vbucket comes back as an empty copy
+// [Node.Warm] reports unreadable data, which stays on disk. A damaged vbucket comes back as an empty copy
 // that is not active, so that it never passes for a complete one.
 //
 // # Parts of documents

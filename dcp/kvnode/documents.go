@@ -17,7 +17,7 @@ import (
 // maxValue is the size of the largest document, in bytes.
 const maxValue = 20 << 20
 
-// access does what reads and writes have in common: it returns the key, and the vbucket if the client may use it.
+// access is the common part of reads and writes: it returns the key, and the vbucket if the client may use it.
 func (c *conn) access(b *bucket, f mcbp.Frame) (v *vbucket, key string, status mcbp.Status) {
 	key, collection, status := parseKey(f.Key(), c.features.has(mcbp.FeatureCollections))
 	v = b.vb(f.VBucket())
@@ -83,7 +83,7 @@ func (c *conn) find(b *bucket, f mcbp.Frame, look lookup) (*item, mcbp.Status) {
 	return look(v, key, c.node.opts.Now())
 }
 
-// get answers GET, GETK and GET_REPLICA, which differ in where they look.
+// get answers GET, GETK and GET_REPLICA, which differ in the copies that they may read.
 func get(look lookup) func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it, status := c.find(b, f, look)
@@ -580,7 +580,7 @@ func (v *vbucket) noteExpiry(it *item) {
 	}
 }
 
-// page expires every document that is due. It only scans the documents if one may be.
+// page expires every document that is due. It only scans the documents if one may have expired.
 func (v *vbucket) page(now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -614,14 +614,14 @@ func (n *Node) page(now time.Time) {
 }
 
 // GET_LOCKED locks a document for a short time: until then, only a client that knows the lock's CAS can change it. Locks are neither stored nor
-// replicated. They are kept beside the documents, because few documents have one.
+// replicated. They are stored separately from the documents, because few documents have one.
 
 const (
 	// lockTime is how long a document is locked if the client does not say, or asks for more than maxLockTime. Both are
 	// in seconds.
 	lockTime    = 15
 	maxLockTime = 30
-	// lockedCAS is what everybody but the holder of the lock gets as the CAS of a locked document.
+	// lockedCAS is the CAS that a locked document shows to all clients except the holder of the lock.
 	lockedCAS = math.MaxUint64
 )
 

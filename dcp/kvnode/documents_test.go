@@ -336,7 +336,7 @@ func TestTouchChangesOnlyTheExpiry(t *testing.T) {
 	assert.Equal(t, "3", c.stat("vbucket-seqno", 1, "high_seqno"))
 }
 
-// Quiet commands only have answers that the client does not expect, in the order of its requests.
+// Quiet commands are only answered for unexpected outcomes, in the order of the requests.
 func TestQuietCommands(t *testing.T) {
 	c := login(t, startNode(t, "n0"))
 	c.setVBucket(1, mcbp.VBucketActive)

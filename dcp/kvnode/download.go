@@ -94,7 +94,7 @@ func (b *bucket) download(vb uint16, order *downloadOrder, halted <-chan struct{
 	if err != nil {
 		return err
 	}
-	context.AfterFunc(ctx, func() { _ = socket.Close() }) // nothing that was written to it still matters
+	context.AfterFunc(ctx, func() { _ = socket.Close() }) // its content is no longer needed
 	from := &source{socket}
 	if err := from.open(order); err != nil {
 		return err

@@ -37,7 +37,7 @@ type completion struct {
 	commit bool
 }
 
-// durability is what one copy of a vbucket knows about durable writes. The active decides on them; any other copy reports up to which seqno it has them.
+// durability is the state of the durable writes in one copy of a vbucket. The active decides on them; any other copy reports up to which seqno it has them.
 type durability struct {
 	name   string
 	active bool
@@ -165,7 +165,7 @@ func (d *durability) rolledBack(to uint64) {
 	d.complete, d.persisted, d.backfilled = min(d.complete, to), min(d.persisted, to), min(d.backfilled, to)
 }
 
-// decide commits and aborts what it can. It returns the decisions in the order in which to carry them out, and has
+// decide commits or aborts all writes that can be decided. It returns the decisions in the order in which to carry them out, and has
 // recorded them already.
 func (d *durability) decide(now time.Time) []completion {
 	if !d.active {

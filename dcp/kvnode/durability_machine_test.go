@@ -143,7 +143,7 @@ func TestCompletedWritesCountAsPrepared(t *testing.T) {
 	require.Equal(t, []uint64{3, 3}, []uint64{d.highPrepared, d.highCompleted})
 }
 
-// deciding is an active with what it knows about its copies, all writes so far, and their outcomes.
+// deciding models an active: the progress of its replicas, all writes so far, and their outcomes.
 type deciding struct {
 	d         durability
 	high      uint64

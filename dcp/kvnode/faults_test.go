@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// faulty is a pair of nodes that share an armed plan, with one vbucket replicated already and one to strike.
+// faulty is a pair of nodes that share an armed plan, with one vbucket replicated already and another as the fault's target.
 type faulty struct {
 	*pair
 	plan *fault.Plan

@@ -27,7 +27,7 @@ type flusher struct {
 	queued map[uint16]bool
 	passed chan struct{}
 	wake   chan struct{}
-	// hurried has a token if somebody waits for a change to be on disk. compact means that somebody wants the file to shrink.
+	// hurried is signalled when a client waits for persistence. compact means that a compaction was requested.
 	hurried chan struct{}
 	compact bool
 
@@ -90,11 +90,11 @@ func (w *flusher) barrier() <-chan struct{} {
 	return w.passed
 }
 
-// hurry tells the flusher that somebody waits for what has changed so far. It never blocks, and may be called with the
+// hurry tells the flusher that a client is waiting for the current changes to be persisted. It never blocks, and may be called with the
 // vbucket locked.
 func (w *flusher) hurry() { wake(w.hurried) }
 
-// gather lets changes accumulate unless somebody waits for one. The disk writes whole pages: the more documents of a
+// gather lets changes accumulate unless a client is waiting for persistence. The disk writes whole pages: the more documents of a
 // round share one, the less each of them costs, and one that changes often is written once.
 func (w *flusher) gather(took time.Duration) {
 	limit := time.NewTimer(min(gatherFactor*took, gatherLimit))
@@ -216,7 +216,7 @@ func (w *flusher) capture(vb uint16) flight {
 	return flight{v, v.disk.capture(vb, v.header(), changes)}
 }
 
-// commit writes batches at the disk's pace.
+// commit writes batches within the disk's rate limit.
 func (w *flusher) commit(flights []flight, size int64) error {
 	changes := changesOf(flights)
 	err := w.retry(w.quit, func() error {
@@ -349,7 +349,7 @@ func (v *vbucket) changed() {
 	}
 }
 
-// hurry tells the flusher, if there is one, that somebody waits for the copy's changes to be on disk.
+// hurry tells the flusher, if there is one, that a client is waiting for the copy's changes to be on disk.
 func (v *vbucket) hurry() {
 	if w := v.bucket.flusher; w != nil {
 		w.hurry()
@@ -491,7 +491,7 @@ func (w *flusher) compacted() <-chan struct{} {
 	return w.barrier()
 }
 
-// shrink makes the file smaller if somebody has asked for it. Failures leave it as it is.
+// shrink compacts the file if that was requested. Failures leave it as it is.
 func (w *flusher) shrink() {
 	w.mu.Lock()
 	asked := w.compact

@@ -61,7 +61,7 @@ func TestADiskThatFails(t *testing.T) {
 	require.NoError(t, f.Close())
 }
 
-// What a full disk does not take waits in memory, and the reason is to be seen. When there is room again, it goes there.
+// While the disk is full, changes wait in memory and the reason is reported. They are persisted once there is space again.
 func TestAFullDiskIsReportedUntilSpaceIsFreed(t *testing.T) {
 	n, b := startInside(t, mcbp.VBucketActive, func(o *Options) {
 		o.Dir, o.DiskNoSync, o.PersistenceTimeout = t.TempDir(), true, time.Millisecond
@@ -128,7 +128,7 @@ func TestTransactionSizeIsBounded(t *testing.T) {
 	require.NoError(t, b.flusher.file.Close())
 }
 
-// Changes gather between two rounds, but not while somebody waits for them to be on disk.
+// Changes accumulate between two rounds, unless a client is waiting for persistence.
 func TestWaitingForPersistenceTriggersAFlush(t *testing.T) {
 	n := &Node{log: slog.New(slog.DiscardHandler)}
 	b, err := newBucket(n, "b", 8, 0, true)

@@ -22,7 +22,7 @@ const (
 	testUser     = "@ns_server"
 	testPassword = "asdasd"
 	testBucket   = "default"
-	// patience limits waits for things that must happen.
+	// patience limits the wait for an expected event.
 	patience = 10 * time.Second
 )
 
@@ -155,7 +155,7 @@ func (c *client) read() mcbp.Frame {
 	return f
 }
 
-// parsed is what a valid frame, or a part of one, means.
+// parsed returns the decoded form of a valid frame, or of a part of one.
 func parsed[F, M any](t testing.TB, parse func(F) (M, error), f F) M {
 	t.Helper()
 	m, err := parse(f)

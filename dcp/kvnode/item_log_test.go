@@ -51,7 +51,7 @@ type logModel struct {
 	log   itemLog
 	high  uint64
 	items []*item
-	// taken were read from the log some time ago, with what they were.
+	// taken are entries that were read from the log earlier, with their expected content.
 	taken []entry
 	then  []*item
 }
@@ -141,8 +141,7 @@ func TestItemLogAgainstAModel(t *testing.T) {
 // keyOf is a key as long as those of many applications.
 func keyOf(i int) string { return fmt.Sprintf("\x00document-%08d", i) }
 
-// What the quota counts is what is allocated, whatever the size and number of the documents: neither a full node without
-// documents, nor one that takes twice its quota.
+// Quota accounting matches the allocated memory for any size and number of documents. A node is never full without documents, and never uses twice its quota.
 func TestMemoryCostOfItems(t *testing.T) {
 	long.Only(t)
 	for _, size := range []int{0, 16, 256, 4096} {

@@ -87,7 +87,7 @@ func itemSize(key, value int) int64 { return int64(key+value) + itemOverhead }
 // A node may have millions of items. So in the log they are not structs, but entries of a few bytes more than key and value, one after the other in large
 // blocks, where the garbage collector has nothing to follow. A replaced entry becomes a gap. When a third of the log is gaps, it is compacted.
 //
-// Entries never change and are never overwritten: whoever got one may read it without the vbucket's lock.
+// Entries never change and are never overwritten: a caller may read one without the vbucket's lock.
 type itemLog struct {
 	blocks [][]byte
 	// index finds documents by key. It is a hash table with open addressing, at most seven eighths full; used is the number of its slots in use. marks
@@ -261,7 +261,7 @@ func (l *itemLog) room(n int) *[]byte {
 	if last < 0 || cap(l.blocks[last])-len(l.blocks[last]) < n {
 		size := 1 << bits.Len(uint(l.written/blockShare)) / 2 // allocators waste nothing on powers of two
 		size = min(max(size, minBlock), maxBlock)
-		if n > size/4 { // too little would be left for another one like it
+		if n > size/4 { // the rest of the block would be too small for a similar entry
 			size = n
 		}
 		l.blocks = append(l.blocks, make([]byte, 0, size))

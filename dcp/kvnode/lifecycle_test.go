@@ -115,7 +115,7 @@ func TestANodeRestartsUnderHeavyLoad(t *testing.T) {
 		n.SetDiskRate(rates[i%len(rates)])
 		c, err := dial(t, n.Addr())
 		require.NoError(t, err)
-		for range 50 { // so that the others get something done
+		for range 50 { // let the others make progress
 			c.ok(&mcbp.Packet{Opcode: mcbp.OpNoop})
 		}
 		c.socket.Close()

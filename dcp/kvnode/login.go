@@ -124,7 +124,7 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-// saslStep answers SASL_STEP, the client's proof, with the node's own. Any mistake ends the conversation.
+// saslStep answers SASL_STEP, the client's proof, with the node's own. Any error ends the SASL exchange.
 func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	l := c.login
 	c.login = nil

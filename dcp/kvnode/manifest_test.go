@@ -161,7 +161,7 @@ func TestSystemEventsTransformOneManifestIntoTheNext(t *testing.T) {
 	})
 }
 
-// What an engine of version 8.0 has sent for these events.
+// These events were recorded from an engine of version 8.0.
 func TestSystemEventsOfRealEngines(t *testing.T) {
 	for value, want := range map[string]collectionEvent{
 		"140000000000000000000a0018000c00040008000a00000009000000100000000100000000000000000000000400000073686f7000000000": {

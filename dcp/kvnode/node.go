@@ -29,7 +29,7 @@ type Node struct {
 	// hashes and rights belong to the other users, by name.
 	hashes atomic.Pointer[map[string]*hashes]
 	rights atomic.Pointer[map[string]rights]
-	// disk is nil without a directory; pace is its speed.
+	// disk is nil without a directory; limiter bounds its speed.
 	disk *disk.Dir
 	pace *pace
 	// aux has a token for each AuxIO thread that is busy.
@@ -261,7 +261,7 @@ func (n *Node) Buckets() []string {
 
 // selectBucket selects a bucket for a connection. It returns false if there is none of that name.
 func (n *Node) selectBucket(c *conn, name string) bool {
-	n.mu.Lock() // so that deleteBucket sees who has selected it
+	n.mu.Lock() // so that deleteBucket sees the connections that have selected it
 	defer n.mu.Unlock()
 	b := cmp.Or(n.buckets[name], n.configOnly[name])
 	if b != nil {
@@ -510,7 +510,7 @@ func (n *Node) takeDown(flush bool) error {
 	return err
 }
 
-// bringUp reads what is on disk and starts serving. The node must be down; the caller holds life.
+// bringUp reads the buckets from disk and starts serving. The node must be down; the caller holds life.
 func (n *Node) bringUp() error {
 	if err := n.readUsers(); err != nil {
 		return err
@@ -606,7 +606,7 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	return b, nil
 }
 
-// reopen returns what the disk has of a bucket that is being created; nil if there is nothing. The number of vbuckets
+// reopen returns the existing data on disk of a bucket that is being created, or nil. The number of vbuckets
 // stays as it was; whether clients are let in is decided anew by each creation.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
@@ -643,8 +643,7 @@ type storedSettings struct {
 	storedParameters
 }
 
-// createFile creates a new bucket's file unless it is ephemeral, and starts flushing to it. If there is a damaged file of
-// that name, somebody has to move it away first.
+// createFile creates a new bucket's file unless it is ephemeral, and starts flushing to it. If there is a damaged file of that name, an operator has to move it away first.
 func (b *bucket) createFile() error {
 	d := b.node.disk
 	if d == nil || b.ephemeral {

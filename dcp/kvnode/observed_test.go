@@ -20,8 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The conversations of testdata/observed are what real engines were seen to say, and the vectors of the protocol's
-// description, byte by byte. A conversation begins with "=== name", has a node of its own, and a step a line:
+// The conversations of testdata/observed are recordings of real engines, and the vectors of the protocol's
+// description, byte by byte. A conversation begins with "=== name", has a node of its own, and has one step per line:
 //
 //	node key=value …     before anything else: version=7.2, persistence=20ms
 //	vb N state           the administrator sets a vbucket's state; "missing" deletes it

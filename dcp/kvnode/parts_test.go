@@ -274,7 +274,7 @@ func TestDurabilityIsFoundAmongFramingExtras(t *testing.T) {
 	}
 }
 
-// Whatever a client sends is refused or carried out.
+// Every request is either refused or executed.
 func TestEverySubdocRequestGetsAResponse(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		path := rapid.Custom(func(t *rapid.T) []byte {

@@ -50,8 +50,7 @@ func (t *tally) remove(seqno uint64) {
 	t.Seqnos -= seqno
 }
 
-// Valid checks that a header is consistent. A replica has its active's failover log, whose entries may start after what
-// the replica has.
+// Valid checks that a header is consistent. A replica has its active's failover log, whose entries may start after the replica's high seqno.
 func (h header) Valid() bool {
 	return h.State >= mcbp.VBucketActive && h.State <= mcbp.VBucketDead && len(h.Log) > 0 && len(h.Log) <= maxFailoverEntries &&
 		h.SnapStart <= h.High && h.High <= h.SnapEnd && h.HighPrepared <= h.High && h.HighCompleted <= h.High
@@ -77,7 +76,7 @@ type damage struct {
 	Why  string `json:"why"`
 }
 
-// lost is the header of a copy that could not be read, made of what is left of the old one. Its history is a new one
+// lost is the header of a copy that could not be read, made of the readable parts of the old one. Its history is a new one
 // with the given UUID, so that a stream from another copy starts from nothing, and its seqnos are not used again.
 func (h header) lost(d *damage, uuid uint64) header {
 	state := h.State
@@ -88,12 +87,12 @@ func (h header) lost(d *damage, uuid uint64) header {
 	return header{State: state, Log: failoverLog{{UUID: uuid}}, High: high, SnapEnd: high + 1, LastCAS: h.LastCAS, Damage: d}
 }
 
-// batch is what the disk has to do for one vbucket, in this order.
+// batch lists the disk operations for one vbucket, in the order in which they are applied.
 type batch struct {
 	vb uint16
 	// drop removes the vbucket; all other fields are then empty.
 	drop bool
-	// fresh removes what the disk has of the vbucket: an earlier copy, or one that was rolled back to nothing.
+	// fresh first deletes the vbucket's data on disk: an earlier copy, or one that was rolled back to nothing.
 	fresh bool
 	// empty lists dropped collections, whose items are all deleted.
 	empty  []uint32
@@ -139,7 +138,7 @@ func (b *batch) size() int64 {
 	return n
 }
 
-// persistence knows what the disk has of a copy. At most one batch is being written at a time, and it succeeds in the
+// persistence tracks how much of a copy is on disk. At most one batch is being written at a time, and it succeeds in the
 // end unless the node goes down.
 type persistence struct {
 	// persisted is the newest seqno on disk, captured the newest in a batch.

@@ -76,8 +76,7 @@ func (i *image) apply(b batch) {
 	i.header = b.header
 }
 
-// flushing is a state machine for rapid. It has a copy, what a disk that only gets batches has of it, and the batch
-// being written, with the copy at the time it was made. Actions that do not apply do nothing.
+// flushing is a state machine for rapid. It holds a copy, the disk image that the batches have produced, and the batch being written, with a snapshot of the copy at that time. Actions that do not apply do nothing.
 type flushing struct {
 	b      *bucket
 	v      *vbucket

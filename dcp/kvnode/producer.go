@@ -457,7 +457,7 @@ func (p *producer) control(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// permissions are settings that let a producer do something which this one never does, with their values.
+// permissions are the settings that allow optional behaviour which this producer never uses, with their values.
 var permissions = map[string][]string{
 	"set_priority":                  {"high", "medium", "low"},
 	"backfill_order":                {"round-robin", "sequential"},

@@ -22,7 +22,7 @@ func (c *client) smallBucket(quota int) {
 	c.choose("small")
 }
 
-// documentOf makes a document that uses so many bytes of a bucket's memory, 48 of them for itself.
+// documentOf makes a document that uses the given number of bytes of a bucket's memory, including 48 of overhead.
 func documentOf(key string, size int) *mcbp.Packet {
 	return setPacket(7, key, strings.Repeat("x", size-48-len(key)))
 }
@@ -41,7 +41,7 @@ func TestAFullBucketSaysWhetherWaitingMayHelp(t *testing.T) {
 	c.ok(documentOf("c", 8_000))
 }
 
-// Whoever is refused for lack of memory learns which node and quota that is about, and so does the node's log.
+// An out-of-memory refusal names the node and the quota, and so does the node's log.
 func TestAFullBucketIsNamed(t *testing.T) {
 	var log syncBuffer
 	n := startNode(t, "n0", func(o *kvnode.Options) { o.Log = slog.New(slog.NewTextHandler(&log, nil)) })
@@ -135,7 +135,7 @@ func TestAFullReplicaAcknowledgesNothing(t *testing.T) {
 	assert.Greater(t, int(ack.Bytes), 3*20_000, "all that waited")
 }
 
-// Room is noticed even if it was made elsewhere, and the producer sends nothing.
+// Freed memory is noticed even if it was freed elsewhere and the producer sends nothing.
 func TestAFullReplicaGoesOnWhenThereIsRoom(t *testing.T) {
 	n, c, _, send := fullReplica(t)
 	admin := login(t, n)
@@ -166,7 +166,7 @@ func TestAProducerThatOverrunsAFullReplicaLosesItsConnection(t *testing.T) {
 // Abort marks count like documents, whether there was a prepare or not.
 func TestAbortsThatOverrunAFullReplicaLoseTheConnection(t *testing.T) {
 	_, c, opaque, send := fullReplica(t)
-	for seqno := range uint64(22) { // all but half a MiB of what may be stored
+	for seqno := range uint64(22) { // fill the quota up to the last half MiB
 		send(seqno+1, fmt.Sprint("k", seqno), 1<<20)
 	}
 	for i := range uint64(4000) {

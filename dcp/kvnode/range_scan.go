@@ -69,8 +69,7 @@ func (n *Node) endScans(ended func(*rangeScan) bool) {
 	}
 }
 
-// A range scan reads documents of a vbucket in the order of their keys: all in a range, or a random sample. It sees the
-// vbucket as it was when the scan was created, which must include what the client demands. The client fetches the
+// A range scan reads documents of a vbucket in the order of their keys: all in a range, or a random sample. It sees the vbucket as it was when the scan was created, which must meet the client's requirements. The client fetches the
 // documents in parts, each as large as it wants.
 
 const (
@@ -218,7 +217,7 @@ func (v *vbucket) scan(r scanRequest, now time.Time) (found []entry, uuid uint64
 	return r.Sampling.sample(found), v.log.uuid(), mcbp.StatusSuccess
 }
 
-// meets checks whether the copy is active and has what a scan demands. The caller holds mu.
+// meets checks whether the copy is active and meets a scan's requirements. The caller holds mu.
 func (v *vbucket) meets(wanted *scanSnapshot) mcbp.Status {
 	switch {
 	case v.deleted || v.state != mcbp.VBucketActive:

@@ -247,7 +247,7 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 	return c.explained(c.answer(f, status), why)
 }
 
-// layout is what the header of a request must look like, whatever its handler makes of the content. Engines refuse
+// layout specifies the valid header of a request, independently of its content. Engines refuse
 // everything else, so that no option is accepted and ignored.
 type layout struct {
 	// extras are the allowed lengths: bit n stands for n bytes.
@@ -290,7 +290,7 @@ func (l *layout) tooLong(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusTooBig
 }
 
-// examine checks a request before any handler sees it, and remembers what its framing extras ask for.
+// examine checks a request before any handler sees it, and records the options in its framing extras.
 func (c *conn) examine(f mcbp.Frame) (status mcbp.Status) {
 	op := f.Opcode()
 	if !c.authenticated && !commands[op].early {
@@ -306,7 +306,7 @@ func (c *conn) examine(f mcbp.Frame) (status mcbp.Status) {
 	return status
 }
 
-// asked is what the framing extras of a request ask for.
+// asked holds the options in a request's framing extras.
 type asked struct {
 	// durability is nil if an ordinary write will do.
 	durability *mcbp.Durability
@@ -384,7 +384,7 @@ func changesParts(op mcbp.Opcode) bool {
 	return op >= mcbp.OpSubdocDictAdd && op <= mcbp.OpSubdocCounter || op == mcbp.OpSubdocMultiMutation || op == mcbp.OpSubdocReplaceBody
 }
 
-// featureSet is what a connection has negotiated with HELLO, one bit per feature.
+// featureSet holds the features that a connection has negotiated with HELLO, one bit per feature.
 type featureSet uint64
 
 func (s featureSet) has(f mcbp.Feature) bool { return f < 64 && s&(1<<f) != 0 }

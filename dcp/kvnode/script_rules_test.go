@@ -71,7 +71,7 @@ func addRule(t testing.TB, script *fault.Script, r fault.Rule) *fault.Fault {
 	return f
 }
 
-// happened waits until a fault has struck so many times.
+// happened waits until a fault has fired the given number of times.
 func happened(t testing.TB, f *fault.Fault, times int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -88,7 +88,7 @@ func (c *client) send(p *mcbp.Packet) mcbp.Opaque {
 	return p.Opaque
 }
 
-// aWhile is how long tests listen for something that must not come. Silence may be luck, but any frame is a bug.
+// aWhile is how long tests wait to confirm that nothing arrives. Silence may be luck, but any frame is a bug.
 const aWhile = 30 * time.Millisecond
 
 // silent checks that nothing comes for a while.

@@ -428,7 +428,7 @@ func TestSlowDiskOnAPersistentNode(t *testing.T) {
 	require.NoError(t, n.Close(), "and it can be closed")
 }
 
-// What a full disk does not take waits in memory until there is room.
+// While the disk is full, changes wait in memory.
 func TestFullDisk(t *testing.T) {
 	long.Only(t)
 	script := fault.NewScript(1)

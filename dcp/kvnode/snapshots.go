@@ -128,7 +128,7 @@ func onSnapshots(aux bool, handle func(*conn, *bucket, mcbp.Frame) *mcbp.Packet)
 	}
 }
 
-// prepareSnapshot answers PREPARE_SNAPSHOT. The snapshot has what is on disk, without the writes that are only in memory.
+// prepareSnapshot answers PREPARE_SNAPSHOT. The snapshot contains the persisted data, without the writes that are only in memory.
 func (c *conn) prepareSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	v := b.vb(f.VBucket())
 	if v == nil || v.stats().state != mcbp.VBucketActive {

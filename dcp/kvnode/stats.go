@@ -35,7 +35,7 @@ func (s stats) addUint(key string, value uint64) { s.add(key, strconv.FormatUint
 // have been added, and the status is the whole answer.
 type statGroup func(b *bucket, s stats, args []string) mcbp.Status
 
-// statGroups has the groups by name. The one without a name is what the usual tools ask for.
+// statGroups has the groups by name. The usual tools request the unnamed group.
 var statGroups = map[string]statGroup{
 	"":                         statGeneral,
 	"vbucket":                  perVBucket(statState),
@@ -199,7 +199,7 @@ func statDetails(v *vbucket, s stats, prefix string) {
 	s.addUint(prefix+":max_visible_seqno", st.visible)
 }
 
-// statSeqnos reports every vbucket. Asked for a dead one alone, it refuses.
+// statSeqnos reports every vbucket. It refuses a request for a single dead vbucket.
 func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 	if len(args) == 1 {
 		if v, _ := b.parseVBucket(args[0]); v != nil && v.stats().state == mcbp.VBucketDead {
@@ -209,8 +209,7 @@ func statSeqnos(b *bucket, s stats, args []string) mcbp.Status {
 	return perVBucket(statSeqno)(b, s, args)
 }
 
-// statSeqno reports, as the high seqno of a copy, the end of the snapshot that it is receiving. What has actually
-// arrived has a name of its own, which older engines do not have.
+// statSeqno reports, as the high seqno of a copy, the end of the snapshot that it is receiving. The last received seqno is a separate statistic, which older engines lack.
 func statSeqno(v *vbucket, s stats, prefix string) {
 	st := v.stats()
 	if v.bucket.ephemeral { // vbucket-details and SEQNO_PERSISTENCE count memory as persisted, but this group doesn't
@@ -302,7 +301,7 @@ func (s stats) takeover(status, name string, estimate, memory uint64, disk strin
 	}
 }
 
-// operations counts what clients did with the documents of a bucket.
+// operations counts clients' document operations on a bucket.
 type operations struct{ hits, misses, sets, deletes atomic.Uint64 }
 
 // statGeneral is the answer to a STAT without a group: what the usual tools show of a bucket and its node.
@@ -537,7 +536,7 @@ func parseStatID(args []string) (id uint32, ok bool) {
 	return uint32(parsed), err == nil
 }
 
-// statCollectionDetails reports what a copy has, which may differ from the manifest while the copy is not active.
+// statCollectionDetails reports a copy's collections, which may differ from the manifest while the copy is not active.
 func statCollectionDetails(v *vbucket, s stats, prefix string) {
 	found := map[uint32]collectionStats{}
 	v.mu.Lock()

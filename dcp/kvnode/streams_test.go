@@ -393,7 +393,7 @@ func TestAProducerStopsWhenTheFlowControlBufferIsFull(t *testing.T) {
 			m := parsed(t, mcbp.ParseMutation, f)
 			seqno = m.BySeqno
 		}
-		p.write(mcbp.BufferAck{Bytes: 10000}.Append(nil)) // more than is outstanding counts as all of it
+		p.write(mcbp.BufferAck{Bytes: 10000}.Append(nil)) // acknowledging more than is outstanding clears the whole count
 	}
 	p.control("connection_buffer_size", "0")
 	for i := range 100 {
@@ -472,7 +472,7 @@ func TestNoops(t *testing.T) {
 	assert.Empty(t, p.closed(), "no second NOOP while the first is unanswered, and the connection closes")
 }
 
-// A silent producer is given up on, however long the consumer was idle.
+// A silent producer is disconnected, however long the consumer was idle.
 func TestASilentProducerIsDisconnected(t *testing.T) {
 	long.Only(t)
 	n := startNode(t, "n1", func(o *kvnode.Options) { o.IdleTimeout = 200 * time.Millisecond })
@@ -482,7 +482,7 @@ func TestASilentProducerIsDisconnected(t *testing.T) {
 	c.closed()
 }
 
-// Streams from a copy that rolls back end first, because their consumers have what is about to be removed.
+// Streams from a copy that rolls back end first, because their consumers have changes that are about to be removed.
 func TestStreamsFromACopyThatRollsBackEnd(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)
@@ -501,7 +501,7 @@ func TestStreamsFromACopyThatRollsBackEnd(t *testing.T) {
 	assert.Equal(t, mcbp.Opaque{1}, c.agreeUntil(mcbp.OpDCPStreamReq).Opaque())
 }
 
-// A producer that keeps asking for rollbacks is given up on after a few.
+// The consumer gives up after a few rollbacks in a row.
 func TestARollbackWithoutProgressIsAnError(t *testing.T) {
 	n := startNode(t, "n1")
 	admin := login(t, n)

@@ -236,7 +236,7 @@ func parseSubdoc(f mcbp.Frame, xattrs bool) (r *subdocRequest, status mcbp.Statu
 	return r, status
 }
 
-// parseExtras parses what a request has besides its paths: an expiry, the document's flags and the request's, each of
+// parseExtras parses a request's extras: an expiry, the document's flags and the request's, each of
 // which may be missing.
 func (r *subdocRequest) parseExtras(x []byte) mcbp.Status {
 	if len(x)%4 == 1 {
@@ -358,7 +358,7 @@ func (p *subdocPath) check(flags mcbp.SubdocFlags, xattrs bool) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// checkXattr checks what is particular to extended attributes.
+// checkXattr applies the checks that are specific to extended attributes.
 func (p *subdocPath) checkXattr(rule subdocRule, xattrs bool) mcbp.Status {
 	switch {
 	case p.has(mcbp.SubdocBinary) && p.has(mcbp.SubdocExpandMacros):
@@ -434,7 +434,7 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 	}
 	return &openDocument{
 		it: it, section: section, xattrs: subdoc.XattrObject(section), body: body, uuid: uuid, now: now,
-		// The datatype of old versions is what their client said.
+		// Old versions have the datatype that their client declared.
 		json: it.datatype&mcbp.DatatypeJSON != 0 || isJSON(body),
 	}, mcbp.StatusSuccess
 }
@@ -608,7 +608,7 @@ func (r *subdocRequest) begin(old *item, cas, uuid uint64, now time.Time) (*open
 	return d, status
 }
 
-// emptyBody is what a new document has before the first change: an object or array, depending on the first path.
+// emptyBody is the body of a new document before the first change: an object or array, depending on the first path.
 func (r *subdocRequest) emptyBody() []byte {
 	for _, p := range r.paths {
 		switch {
@@ -622,7 +622,7 @@ func (r *subdocRequest) emptyBody() []byte {
 	return nil
 }
 
-// changeAll carries out all commands, or those up to the first that fails. results has what they return.
+// changeAll carries out all commands, or those up to the first that fails. results holds their results.
 func (d *openDocument) changeAll(r *subdocRequest) (results [][]byte, failed int, status mcbp.Status) {
 	for i := range r.paths {
 		result, status := d.change(&r.paths[i], r)
@@ -730,7 +730,7 @@ func (c *conn) refuseChange(f mcbp.Frame, r *subdocRequest, failed int, status m
 	return p
 }
 
-// changedParts completes the answer to a change with what its commands have returned.
+// changedParts completes the answer to a change with the results of its commands.
 func (c *conn) changedParts(r *subdocRequest, deleted bool, p *mcbp.Packet, results [][]byte) *mcbp.Packet {
 	if deleted {
 		p.Status = mcbp.StatusSubdocSuccessDeleted
@@ -768,7 +768,7 @@ func (it *item) inherit(old *item) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// remains is what a deletion keeps of a document: its system attributes.
+// remains returns the part of a document that its tombstone keeps: the system attributes.
 func (it *item) remains() ([]byte, mcbp.Datatype) {
 	if it.datatype&mcbp.DatatypeXattr == 0 {
 		return nil, 0
@@ -780,7 +780,7 @@ func (it *item) remains() ([]byte, mcbp.Datatype) {
 	return section, mcbp.DatatypeXattr
 }
 
-// Virtual attributes are not stored: the node computes them when somebody reads them.
+// Virtual attributes are not stored: the node computes them on each read.
 
 // virtual returns an object with a virtual attribute, or nil if there is no such attribute.
 func (d *openDocument) virtual(key string) []byte {

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Extended attributes as values have them: _s and u, both with the value 1.
+// Extended attributes as they are encoded in a value: _s and u, both with the value 1.
 const (
 	systemXattr = "\x00\x00\x00\x05_s\x001\x00"
 	bothXattrs  = "\x00\x00\x00\x11" + systemXattr + "\x00\x00\x00\x04u\x001\x00"

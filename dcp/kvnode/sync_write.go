@@ -8,8 +8,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno that is streamed, counted and stored like a document,
-// but kept apart from the documents, where no reader looks. A commit turns it into the document, with a new seqno. An abort leaves a mark in its place,
+// Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno that is streamed, counted and stored like a document, but kept separately and invisible to readers. A commit turns it into the document, with a new seqno. An abort leaves a mark in its place,
 // because every copy with the prepare must hear of it, however long it was away. The next version of the key removes the mark.
 
 // defaultDurabilityTimeout applies to durable writes without a timeout.
@@ -395,7 +394,7 @@ func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	return m.Append(b)
 }
 
-// hide removes from a snapshot what the consumer must not see: other collections than those that it wants, and durable writes if it does not know
+// hide filters a snapshot for the consumer: it removes collections that weren't requested, and durable writes if the consumer doesn't support
 // them. If that includes the end, the consumer is told to advance to that seqno or, if it does not know collections either, that the snapshot ends
 // earlier. It returns the new end.
 func (s *activeStream) hide(end uint64) uint64 {

@@ -458,7 +458,7 @@ func TestOnlyAcknowledgementsFromChainMembersCount(t *testing.T) {
 		late.Opaque = mcbp.Opaque{2}
 		d.write(late.Append(nil))
 		d.write(mcbp.SeqnoMessage{Opcode: mcbp.OpDCPSeqnoAcknowledged, VBucket: 8, Opaque: mcbp.Opaque{1}, Seqno: 1}.Append(nil))
-		d.control("set_priority", "high") // its answer means that the acknowledgements have been looked at
+		d.control("set_priority", "high") // its answer means that the acknowledgements have been processed
 		assert.Equal(t, mcbp.StatusKeyNotFound, a.get(7, "k").Status(), "those of other streams are no matter")
 		d.write(ack.Append(nil))
 		if counts {
@@ -661,7 +661,7 @@ type durableStorm struct {
 	p      *pair
 	random *rand.Rand
 	open   bool
-	// values is what the active must have, by key.
+	// values are the expected values on the active, by key.
 	values map[string]string
 	count  int
 }
@@ -724,7 +724,7 @@ func (s *durableStorm) step() {
 	}
 }
 
-// sent records what an answer guarantees.
+// sent records the guarantee that an answer gives.
 func (s *durableStorm) sent(key, value string, status mcbp.Status) {
 	switch status {
 	case mcbp.StatusSuccess:

@@ -247,7 +247,7 @@ func (d *dawdle) Received(_ kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.A
 
 func (*dawdle) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action { return kvnode.Action{} }
 
-// Whatever the old connection was told just before it lost its name, it does not keep the vbucket.
+// A connection that has lost its name does not keep the vbucket, whichever commands it received just before.
 func TestAReplacedConnectionLeavesNoStreamBehind(t *testing.T) {
 	long.Only(t)
 	const vbuckets = 1000

@@ -19,7 +19,7 @@ func (b *bucket) degraded() bool { return !b.traffic.Load() }
 func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
 
 // keepsFile reports whether DELETE_BUCKET only unloads the bucket. Engines always keep the files.
-// The node only does so if the bucket has copies that need another load.
+// The node only does so if the bucket has copies that need to be loaded again.
 func (b *bucket) keepsFile() bool {
 	for range b.copies() {
 		return b.refusesAdmission()

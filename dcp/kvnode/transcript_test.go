@@ -197,7 +197,7 @@ func withUUIDs(f mcbp.Frame, uuids map[string][]byte) mcbp.Frame {
 	return f
 }
 
-// settled waits until the node has handled everything that was sent, and checks that it has nothing to say.
+// settled waits until the node has handled everything that was sent, and checks that it has sent nothing more.
 func (r *consumerReplay) settled() {
 	r.t.Helper()
 	require.Empty(r.t, r.c.untilQuiet())
@@ -228,7 +228,7 @@ type producerReplay struct {
 	name  string
 	// uuids translates the recorded UUIDs.
 	uuids map[string][]byte
-	// answers and streams are what the node has sent and was not compared yet.
+	// answers and streams hold the node's output that has not been compared yet.
 	answers []mcbp.Frame
 	streams map[mcbp.Opaque][]mcbp.Frame
 	// marked is the newest marker of each stream; begun counts the markers compared.

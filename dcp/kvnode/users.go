@@ -26,7 +26,7 @@ const (
 // and RBACFile. The users survive a restart, unless the options name such files.
 func (n *Node) SetUsers(passwords, privileges []byte) error {
 	if n.opts.open() {
-		return errors.New("kvnode: a node without an account lets everybody in, and can have no users")
+		return errors.New("kvnode: a node without an account requires no login, so it can have no users")
 	}
 	if err := n.setPrivileges(privileges); err != nil {
 		return err

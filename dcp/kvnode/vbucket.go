@@ -53,7 +53,7 @@ type vbucket struct {
 	nextExpiry uint32
 	// backup blocks writes, for the end of a takeover that could not keep up with them.
 	backup bool
-	// disk is what the disk has of this copy. unflushed means that the flusher knows of a change.
+	// disk tracks how much of this copy is persisted. unflushed means that the flusher knows of a change.
 	disk      persistence
 	unflushed bool
 	// damage is why the copy has lost its documents. It is nil for an intact copy, and is reset once the copy can be relied on again.
@@ -61,7 +61,7 @@ type vbucket struct {
 	// durability decides on durable writes. writers are the waiting clients, by the seqno of the prepare.
 	durability durability
 	writers    map[uint64]*syncWrite
-	// nonResident is the number of documents that came in a snapshot, which an engine would not have in memory. For unknownUpTo see known.
+	// nonResident is the number of documents that came in a snapshot, which an engine would not have in memory. For unknownUpTo, see visibleVersion.
 	nonResident int
 	unknownUpTo uint64
 	// locks has the locked documents by key; nil until there is one.
@@ -75,7 +75,7 @@ func newVBucket(b *bucket, id uint16, state mcbp.VBucketState) *vbucket {
 	}
 }
 
-// put stores an item as the newest version of its key. It also replaces a prepare or abort mark: whoever has the prepare and then receives a document
+// put stores an item as the newest version of its key. It also replaces a prepare or abort mark: a copy that has the prepare and then receives a document
 // knows that the prepare was decided. The caller holds mu and has set the item's seqno.
 func (v *vbucket) put(it *item) {
 	delete(v.locks, it.key)
@@ -495,7 +495,7 @@ func (l failoverLog) prune(seqno uint64) failoverLog {
 	return nil
 }
 
-// resumption is what decides whether a consumer can continue where it stopped.
+// resumption holds the inputs that decide whether a consumer can continue where it stopped.
 type resumption struct {
 	request mcbp.StreamRequest
 	// consumerPurge is the purge seqno that the consumer claims to know; 0 if it sends none.

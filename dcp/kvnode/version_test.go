@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// What a manager of buckets has to know about the versions.
+// Engine versions differ in how buckets are deleted and described.
 func TestVersionsDeleteAndDescribeBucketsDifferently(t *testing.T) {
 	for version, want := range map[kvnode.Version]struct {
 		force, json, one mcbp.Status

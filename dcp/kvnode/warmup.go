@@ -27,7 +27,7 @@ type warmup struct {
 	err        error
 	damaged    *DamagedError
 	took       time.Duration
-	// manifest is what the bucket was created with. As in engines, it replaces the one on disk. If it is nil, the one on disk is used.
+	// manifest is the manifest from the bucket's creation. As in engines, it replaces the one on disk. If it is nil, the one on disk is used.
 	manifest *manifest
 	// clean means that the node was stopped cleanly, shortened that the newest writes may be missing.
 	clean     bool
@@ -86,7 +86,7 @@ func (b *bucket) warming() bool {
 	return !ended || err != nil
 }
 
-// outcome says whether the warm-up has ended, and why it has failed. Nobody may read err before it has ended.
+// outcome says whether the warm-up has ended, and why it has failed. err must not be read before then.
 func (w *warmup) outcome() (ended bool, err error) {
 	if isClosed(w.done) {
 		return true, w.err
@@ -311,7 +311,7 @@ func statWarmup(b *bucket, s stats, args []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// problem is what a finished warm-up has to report, or nil.
+// problem returns the error of a finished warm-up, or nil.
 func (w *warmup) problem() error {
 	switch {
 	case w.err != nil:
@@ -420,7 +420,7 @@ func countItems(f *disk.File, ids []uint16) (items int64) {
 	return items
 }
 
-// What happens to a bucket whose file is damaged.
+// This file handles buckets whose file is damaged.
 //
 // A copy with holes must never pass for a complete one: a manager might make it the active, and its replicas would roll
 // back to it. So if any part of a vbucket cannot be read, the copy loses all of its documents and looks like one that

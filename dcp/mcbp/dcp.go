@@ -830,7 +830,7 @@ func ParsePrepare(f Frame) (Prepare, error) {
 	}
 	x := f.Extras()
 	if x[29] > 1 {
-		return Prepare{}, badLayout(f, "%d where deleted is 0 or 1", x[29])
+		return Prepare{}, badLayout(f, "deleted flag is %d, must be 0 or 1", x[29])
 	}
 	level := DurabilityLevel(x[30])
 	if !level.known() {
@@ -918,7 +918,7 @@ func (m Completion) Append(b []byte) []byte {
 	return p.appendInStream(b, m.StreamID)
 }
 
-// EventID says what a SYSTEM_EVENT is about.
+// EventID is the type of a SYSTEM_EVENT.
 type EventID uint32
 
 // The events.

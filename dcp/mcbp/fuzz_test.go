@@ -185,7 +185,7 @@ func FuzzStreamMessages(f *testing.F) {
 	fuzzFamily(f, magics, opcodes, seedsOf(f, magics, opcodes))
 }
 
-// FuzzConnectionMessages fuzzes what opens connections and streams, and keeps them going.
+// FuzzConnectionMessages fuzzes the messages that open and maintain connections and streams.
 func FuzzConnectionMessages(f *testing.F) {
 	magics := []Magic{MagicRequest, MagicFramingRequest, MagicServerRequest}
 	opcodes := []Opcode{

@@ -59,7 +59,7 @@ const (
 	ofStream
 )
 
-// shape is what an opcode allows in one direction. Decoders check it first, so that indexing is safe afterwards. A
+// shape is the frame layout that an opcode allows in one direction. Decoders check it first, so that indexing is safe afterwards. A
 // field that a decoder does not keep must have its only valid value, so that a decoded frame encodes to the same bytes
 // again.
 type shape struct {
@@ -161,7 +161,7 @@ func CheckLayout(f Frame) (known bool, err error) {
 // rule is the layout of a command outside DCP, in one direction.
 type rule struct {
 	shape
-	// content checks what lengths alone cannot; may be nil.
+	// content validates the frame beyond its lengths; it may be nil.
 	content func(Frame) error
 }
 
@@ -478,7 +478,7 @@ func textOf(f Frame) (Text, error) {
 	case n == 0:
 		return Text{}, badLayout(f, "no value with datatype %v", datatype)
 	case f.Status() == StatusSuccess:
-		return Text{}, badLayout(f, "value of %d bytes with a success", n)
+		return Text{}, badLayout(f, "unexpected value of %d bytes in a successful response", n)
 	}
 	return Text{Datatype: datatype, Value: f.Value()}, nil
 }
@@ -503,7 +503,7 @@ func ParseStatusAnswer(f Frame) (StatusAnswer, error) {
 	switch {
 	case op < OpDCPOpen || op > OpDCPCacheTransferEnd, op == OpDCPFlush,
 		op == OpDCPAddStream, op == OpDCPStreamReq, op == OpDCPGetFailoverLog:
-		return StatusAnswer{}, badLayout(f, "this request is not answered by a status alone")
+		return StatusAnswer{}, badLayout(f, "the response to this request needs more than a status")
 	}
 	s := shape{opcode: op, response: true, extras: noExtras, value: optional, datatype: datatypeAny}
 	if err := s.check(f); err != nil {

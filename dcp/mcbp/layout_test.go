@@ -221,7 +221,7 @@ func TestOtherAnswersCarryText(t *testing.T) {
 	assert.Equal(t, FailoverLogAnswer{Opcode: OpDCPGetFailoverLog, Status: StatusNotMyVBucket, Text: why}, log)
 }
 
-// What each kind of frame counts in flow control, and the exceptions.
+// The flow-control cost of each kind of frame, and the exceptions.
 func TestFlowControlCost(t *testing.T) {
 	all := allLayouts()
 	assert.EqualValues(t, 44, FlowControlCost(all["marker v1"]))

@@ -96,8 +96,7 @@ func TestEveryRecordedFrameFitsItsLayout(t *testing.T) {
 	}
 }
 
-// A real consumer acknowledges exactly what we count. If a producer counted differently, it would stop forever one
-// day. The recording ends with an acknowledgement after five seconds of silence, so it covers everything.
+// A real consumer acknowledges exactly the bytes that we count. If a producer counted differently, it would eventually stall. The recording ends with an acknowledgement after five seconds of silence, so it covers everything.
 func TestHistory_35_RealConsumersCountBytesAsWeDo(t *testing.T) {
 	acks := 0
 	for name, lines := range recordedLines(t) {

@@ -24,7 +24,7 @@ var largeBuffers = make(chan struct{}, 16)
 // moment, so a busy one gets the memory of an idle one.
 var bufferPools [len(bufferSizes)]sync.Pool
 
-// buffer holds what a direction has read and not yet passed on: bytes[start:end].
+// buffer holds the bytes that a direction has read and not yet passed on: bytes[start:end].
 type buffer struct {
 	bytes      []byte
 	start, end int
@@ -56,7 +56,7 @@ func (b *buffer) free() {
 	b.forget()
 }
 
-// forget drops the memory without pooling it, because somebody may still be reading it. Only free may be called afterwards.
+// forget drops the memory without pooling it, because another goroutine may still be reading it. Only free may be called afterwards.
 func (b *buffer) forget() {
 	if b.class == largest {
 		<-largeBuffers

@@ -32,7 +32,7 @@ func TestWhatAConsumerHasConfirmedOutlivesItsConnections(t *testing.T) {
 	assert.Equal(t, map[uint16]uint64{1: 60, 2: 0, 9: math.MaxUint64 - 1, 1024: 8}, confirmed.Seal())
 }
 
-// After the last look at what was confirmed, no relay passes on anything that would change it.
+// Once the confirmed seqnos are sealed, no relay forwards a frame that would change them.
 func TestNothingIsConfirmedOverASealedRelay(t *testing.T) {
 	confirmed := new(relay.Confirmed)
 	g := start(t, tcp, relay.Config{Confirmed: confirmed})

@@ -129,7 +129,7 @@ func (d *direction) receive(p []byte) (int, error) {
 	return d.src.Read(p)
 }
 
-// arm sets the read deadline that notices a quiet peer, or clears it if there is nothing to give back.
+// arm sets the read deadline that notices a quiet peer, or clears it if there is no memory to release.
 func (d *direction) arm(now time.Time) error {
 	switch wanted := !d.buf.small() || d.splicer.holds(); {
 	case wanted && d.deadline.Sub(now) < d.r.quiet/2:

@@ -43,7 +43,7 @@ func genFrame(t *rapid.T) mcbp.Frame {
 	return p.Frame()
 }
 
-// Random frames in random pieces in both directions, with random injections. What the table and the decider let through
+// Random frames in random pieces in both directions, with random injections. Frames that the table and the decider let through
 // must come out in order, with the injected frames in order in between.
 func TestRandomConversations(t *testing.T) {
 	long.Only(t)

@@ -13,18 +13,18 @@ import (
 )
 
 // outlet is the writing end of a socket. Two goroutines share it: the direction that leads there, and one that writes
-// injected frames while that direction is idle. Whoever has the turn may write, and gives it up only at a frame
+// injected frames while that direction is idle. Only the holder of the turn may write, and it releases the turn only at a frame
 // boundary. A new holder writes the injected frames first, so that a busy direction cannot starve them.
 type outlet struct {
 	side    Side
 	conn    net.Conn
-	socket  net.Conn      // what is written to: conn, or the socket under batched
+	socket  net.Conn      // the destination: conn, or the socket under batched
 	batched *recordSocket // nil unless conn is TLS over UnderTLS
 	records bool          // other TLS: conn takes a record at a time, and is unusable after a write timeout
 	stall   time.Duration
 	limit   int
 
-	turn   chan struct{} // has a token while somebody writes; a channel, because it serves waiters in order
+	turn   chan struct{} // the write lock; a channel, because it serves waiters in order
 	signal chan struct{} // wakes writeInjected
 
 	accepted atomic.Uint64 // bytes that the socket has accepted

@@ -226,7 +226,7 @@ func TestClosedPeerEndsTheRelayAndBothSockets(t *testing.T) {
 	}
 }
 
-// What a peer sends before it half-closes still arrives, even if it is long.
+// Data that a peer sends before it half-closes still arrives, even if it is long.
 func TestHalfClosedPeerIsAClosedPeer(t *testing.T) {
 	for _, side := range []relay.Side{relay.Consumer, relay.Producer} {
 		for _, n := range []int{10, 5 << 20} {
@@ -295,8 +295,7 @@ func TestFirstFailureIsTheOneReported(t *testing.T) {
 	assert.Same(t, mine, f.Err)
 }
 
-// The data direction is blocked for good, because its consumer does not read. That must not hold up what the consumer
-// sends, what we send to the producer, or any decision about it.
+// The data direction is blocked for good, because its consumer does not read. That must not block the consumer's frames, our frames to the producer, or the decisions about them.
 func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
 	long.Only(t)
 	g := start(t, tcp, relay.Config{})

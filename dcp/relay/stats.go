@@ -168,7 +168,7 @@ type Confirmed struct {
 	sealed atomic.Bool
 }
 
-var errSealed = errors.New("the consumer may confirm nothing more")
+var errSealed = errors.New("the consumer's acknowledgements are no longer forwarded")
 
 // note records a frame from the consumer before it is passed on, and reports whether it may be passed on.
 func (c *Confirmed) note(f mcbp.Frame) bool {

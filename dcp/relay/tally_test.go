@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// The sum is what the producer has sent about the vbuckets, in short frames and long ones, including those that the
+// The sum is the number of bytes that the producer has sent for the vbuckets, in short frames and long ones, including those that the
 // kernel moves.
 func TestBytesOfAVBucketAreAddedUp(t *testing.T) {
 	for name, dial := range map[string]func(testing.TB) (near, far net.Conn){"pipe": pipe, "tcp": tcp} {

@@ -72,7 +72,7 @@ type Bucket struct {
 	// default) or files.
 	Eviction cluster.Eviction   `json:"eviction,omitempty"`
 	Copy     cluster.CopyMethod `json:"copy,omitempty"`
-	// Kind is persistent or ephemeral. Without it, a bucket that engines have already keeps its kind, and a new one is persistent.
+	// Kind is persistent or ephemeral. Without it, an existing bucket keeps its kind, and a new one is persistent.
 	Kind cluster.BucketKind `json:"kind,omitempty"`
 	// Backend is empty for Couchstore, or magma, which is untested.
 	Backend string `json:"backend,omitempty"`

@@ -56,7 +56,7 @@ func (c *Client) Metrics(ctx context.Context, w io.Writer) error { return c.Copy
 // Status returns what the manager is doing, and the health of nodes and buckets. The manager answers without waiting for any node.
 func (c *Client) Status(ctx context.Context) (Status, error) { return get[Status](ctx, c, "/status") }
 
-// Reload makes the manager read its configuration again. A file with mistakes changes nothing.
+// Reload makes the manager read its configuration again. An invalid file changes nothing.
 func (c *Client) Reload(ctx context.Context) (Reloaded, error) {
 	return call[Reloaded](ctx, c, http.MethodPost, "/reload", nil)
 }

@@ -72,7 +72,7 @@ func (s SavedChanges) String() string {
 	return fmt.Sprintf("%s saved in %s on %s", changes, s.Folder, s.Machine)
 }
 
-// KeptPromotion is a request to make kept copies active. A kept copy is a diverged copy outside its vbucket's chain that the janitor has not deleted.
+// KeptPromotion is a request to make diverged copies active. These are copies outside their vbucket's chain that the janitor has kept instead of deleting them.
 type KeptPromotion struct {
 	// Node is the node that has the kept copies.
 	Node string `json:"node"`
@@ -89,7 +89,7 @@ type PromotionNotConfirmedError struct {
 }
 
 func (e *PromotionNotConfirmedError) Error() string {
-	return fmt.Sprintf("promoting kept copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
+	return fmt.Sprintf("promoting diverged copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
 }
 
 // NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which the node has no kept copy.
@@ -101,9 +101,9 @@ type NoKeptCopyError struct {
 
 func (e *NoKeptCopyError) Error() string {
 	if len(e.VBuckets) > 0 {
-		return fmt.Sprintf("%s has no kept copy of %s of %q", e.Node, vbucketList(e.VBuckets), e.Bucket)
+		return fmt.Sprintf("%s has no diverged copy of %s of %q", e.Node, vbucketList(e.VBuckets), e.Bucket)
 	}
-	return fmt.Sprintf("%s has no kept copy of %q with more changes of its own than its active; to promote other copies, name their vbuckets", e.Node, e.Bucket)
+	return fmt.Sprintf("%s has no diverged copy of %q with more changes of its own than its active; to promote other copies, name their vbuckets", e.Node, e.Bucket)
 }
 
 // DivergedCopies means that a rebalance would delete or overwrite copies with data that no active has. An operator has to

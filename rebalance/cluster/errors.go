@@ -196,7 +196,7 @@ func (e *ReplacedError) Error() string {
 
 // NodesError lists the nodes on which something failed.
 type NodesError struct {
-	// Doing is what the nodes were asked to do.
+	// Doing is the operation that the nodes were asked for.
 	Doing string
 	// Failed is sorted by node, and is never empty.
 	Failed []*NodeError

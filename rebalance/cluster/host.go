@@ -30,7 +30,7 @@ type NodeWarning struct {
 	Text string `json:"text"`
 }
 
-// WarningKind is what a [NodeWarning] is about.
+// WarningKind is the subject of a [NodeWarning].
 type WarningKind string
 
 // The kinds of warnings.

@@ -120,7 +120,7 @@ const (
 	// NodeNoAgent means that the node's agent does not answer, or refuses this manager. The node counts as up while its engine still
 	// talks to other nodes.
 	NodeNoAgent NodeProblem = "no_agent"
-	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends something. It counts as up.
+	// NodeSlow means that the node has answered no request for Limits.Frozen, but still sends data. It counts as up.
 	NodeSlow NodeProblem = "slow"
 	// NodeWarmingUp means that the node is loading a bucket from disk. It counts as up if it is about to join or return, and serves its other buckets.
 	NodeWarmingUp NodeProblem = "warming_up"

@@ -60,7 +60,7 @@ const (
 	ChangingMembers State = "changing members"
 )
 
-// Stage is what a rebalance does with a bucket.
+// Stage is the phase of a rebalance for one bucket.
 type Stage string
 
 // The stages of a bucket.

@@ -22,7 +22,7 @@ type NodeRoom struct {
 	Evicts uint64 `json:"evicts,omitempty"`
 }
 
-// NodeResource is what a node may run out of.
+// NodeResource is a resource that a node may run out of.
 type NodeResource string
 
 // The resources.

@@ -1,4 +1,4 @@
-// Package schedule decides which vbucket moves next. It is pure: it is told the plan and what has been done, and
+// Package schedule decides which vbucket moves next. It is pure: it takes the plan and the finished work, and
 // returns the moves that may start now.
 //
 //	s := schedule.New(moves, schedule.Limits{})

@@ -14,7 +14,7 @@ type Move struct {
 	Old, New []string
 }
 
-// Limits bound what runs at the same time. The zero value has ns_server's defaults.
+// Limits bound the number of concurrent operations. The zero value has ns_server's defaults.
 type Limits struct {
 	// BackfillsPerNode bounds the backfills that involve one node; 0 means 4. With 0, a rebalance runs up to 32 at a time if the vbuckets
 	// turn out to be nearly empty.

@@ -124,7 +124,7 @@ func TestScheduleMatchesTheReferenceImplementation(t *testing.T) {
 	})
 }
 
-// checkCounters counts again what is in flight.
+// checkCounters recounts the moves in flight.
 func checkCounters(t require.TestingT, s *Schedule) {
 	backfills, moves, towards := make([]int, len(s.nodes)), make([]int, len(s.nodes)), make([]int, len(s.nodes))
 	links := make([]int, len(s.links))

@@ -186,7 +186,7 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 		}
 		switch {
 		case number == 1 && is.Backup == 0:
-			return nil, &BackupError{"it does not start like one"}
+			return nil, &BackupError{"it has no backup header"}
 		case number == 1 && is.Backup != backupVersion:
 			return nil, &BackupError{fmt.Sprintf("it has version %d, this program supports %d", is.Backup, backupVersion)}
 		case number > 1 && is.Entries != nil:

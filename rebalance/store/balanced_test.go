@@ -63,7 +63,7 @@ func TestBalancedMapsAreKeptNewestFirst(t *testing.T) {
 	assert.Empty(t, docs, "they are no buckets")
 }
 
-// interrupted does something between a read and the following write.
+// interrupted runs a callback between a read and the following write.
 type interrupted struct {
 	store.Store
 	meanwhile func()
@@ -99,7 +99,7 @@ func TestBalancedMapsThatCannotBeReadAreNamed(t *testing.T) {
 	for value, message := range map[string]string{
 		`nonsense`:     "cannot be read",
 		`{"schema":9}`: "schema version 9",
-		`{"schema":1,"uuid":"u","maps":[{"map":[[0]]}]}`:                   "node number 0 of 0",
+		`{"schema":1,"uuid":"u","maps":[{"map":[[0]]}]}`:                   "node index 0 is not below the node count 0",
 		`{"schema":1,"uuid":"u","maps":[{"members":["a"],"map":[[0,0]]}]}`: "appears twice",
 	} {
 		s := store.NewMemory()

@@ -339,8 +339,8 @@ func TestDocumentsThatCannotBeReadAreNamed(t *testing.T) {
 	for value, want := range map[string]string{
 		`{`:            `store: "buckets/x" cannot be read: unexpected end of JSON input`,
 		`{"schema":9}`: `store: "buckets/x" has schema version 9, this program supports 1`,
-		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"map":[[1]]}`:    `store: "buckets/x" cannot be read: map: vb 0: node number 1 of 1`,
-		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"servers":[-2]}`: `store: "buckets/x" cannot be read: servers: node number -2 of 1`,
+		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"map":[[1]]}`:    `store: "buckets/x" cannot be read: map: vb 0: node index 1 is not below the node count 1`,
+		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"servers":[-2]}`: `store: "buckets/x" cannot be read: servers: node index -2 is not below the node count 1`,
 		`{"schema":1,"name":"x","vbuckets":1,"nodes":["n0"],"target":[[0,0]]}`: `store: "buckets/x" cannot be read: target: vb 0 [n0 n0]: ` +
 			`the same node appears twice in a chain: "n0" at position 1`,
 	} {

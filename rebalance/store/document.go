@@ -232,7 +232,7 @@ func named(numbers []int, nodes []string) ([]string, error) {
 		case number == undefinedNode:
 			names[i] = vbmap.Undefined
 		case number < 0 || number >= len(nodes):
-			return nil, fmt.Errorf("node number %d of %d", number, len(nodes))
+			return nil, fmt.Errorf("node index %d is not below the node count %d", number, len(nodes))
 		default:
 			names[i] = nodes[number]
 		}

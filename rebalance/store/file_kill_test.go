@@ -99,7 +99,7 @@ func keyOf(writer, number int) string { return fmt.Sprintf("%d/%08d", writer, nu
 // valueOf makes some values several kilobytes long, so that commits need pages of their own.
 func valueOf(key string) string { return strings.Repeat(key+" ", int(key[len(key)-1]-'0')*100+1) }
 
-// acknowledged is what the parent knows. About keys in neither map it knows nothing.
+// acknowledged records the writes that the child process has reported. The state of keys in neither map is unknown.
 type acknowledged struct {
 	set     map[string]uint64 // by key, with its revision
 	deleted map[string]bool
@@ -149,7 +149,7 @@ func TestKilledWriters(t *testing.T) {
 	}
 }
 
-// killAfter starts a writer, kills it after so many lines, and reads everything it has printed.
+// killAfter starts a writer, kills it after the given number of lines, and reads everything it has printed.
 func killAfter(t *testing.T, path string, lines int, known *acknowledged) {
 	t.Helper()
 	child := exec.CommandContext(t.Context(), os.Args[0])

@@ -37,7 +37,7 @@ func openFile(t *testing.T, path string) store.Store {
 	return s
 }
 
-// set writes a value, whatever the key had.
+// set writes a value unconditionally.
 func set(t *testing.T, s store.Store, key, value string) uint64 {
 	t.Helper()
 	_, revision, err := s.Get(t.Context(), key)

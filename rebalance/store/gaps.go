@@ -5,7 +5,7 @@ import (
 	"errors"
 )
 
-// gapsPrefix is for records of what copies may lack. They are kept outside the bucket's document, because clients need no new map when
+// gapsPrefix is for records of the changes that copies may lack. They are kept outside the bucket's document, because clients need no new map when
 // they change.
 const gapsPrefix = "gaps/"
 

@@ -167,7 +167,7 @@ func (p *plan) pairGroups(then map[string]string) map[string]int {
 // Costs for pairing nodes; each outweighs all smaller ones together.
 const (
 	pairActive = 1
-	// Building a copy from nothing instead of from an old one.
+	// The cost of building a copy from scratch instead of from an old one.
 	pairWhole   = int64(1) << 20
 	pairToBuild = int64(1) << 40
 )

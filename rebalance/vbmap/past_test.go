@@ -63,7 +63,7 @@ func TestANodeThatIsAddedBackGetsItsOldVBuckets(t *testing.T) {
 	})
 }
 
-// The same if the cluster was rebalanced without it meanwhile: its old copies are still preferred.
+// The same holds if the cluster was rebalanced without it meanwhile: its old copies are still preferred.
 func TestANodeThatIsAddedBackAfterARebalanceGetsItsOldCopies(t *testing.T) {
 	long.Only(t)
 	for _, test := range []struct{ nodes, replicas, more int }{{4, 1, 0}, {5, 2, 0}, {15, 1, 0}, {4, 1, 1}, {15, 1, 1}} {

@@ -7,7 +7,7 @@ const (
 	// Building more copies on a replica node than an even spread would, or giving the surplus replica to a node that
 	// has a surplus active.
 	replicaUneven = 1
-	// Building a copy from nothing instead of from an old one.
+	// The cost of building a copy from scratch instead of from an old one.
 	replicaWhole = int64(1) << 12
 	// Building a copy.
 	replicaToBuild = int64(1) << 24

@@ -10,7 +10,7 @@ import (
 const (
 	// Doing several things for one vbucket when fewer would be enough.
 	seatBusy = 1
-	// Building a copy from nothing instead of from an old one.
+	// The cost of building a copy from scratch instead of from an old one.
 	seatWhole = int64(1) << 10
 	// Changing the active. With groups the cost is higher, see [grade].
 	seatHandover = int64(1) << 20
@@ -20,7 +20,7 @@ const (
 	seatTooMany = int64(1) << 44
 	// Having one active more than the share, rounded down. That matters more than any balance of replicas.
 	seatActiveTooMany = int64(1) << 50
-	// Sharing a group with another copy although another group has none.
+	// The cost of sharing a group with another copy although another group has none.
 	seatSameGroup = int64(1) << 56
 )
 

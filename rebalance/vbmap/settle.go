@@ -32,7 +32,7 @@ func (p *plan) again() bool {
 	return true
 }
 
-// With groups, each vbucket's home must be known: the server group of its active. Then no node can be chosen for both the
+// With groups, each vbucket's home group must be known: the server group of its active. Then no node can be chosen for both the
 // active and a replica, and one flow places all copies at the lowest cost.
 
 // settleApart places everything anew, but keeps each active in its group. Its starting plan is a valid solution, so the
@@ -82,7 +82,7 @@ func (p *plan) roomApart() bool {
 // fixed. After that all groups are fixed, so that the search ends.
 const openRounds = 2
 
-// placeApart also chooses each vbucket's home. A vbucket without a home may get two actives or none; then a home is
+// placeApart also chooses the server group of each vbucket's active. A vbucket without a chosen group may get two actives or none; then a group is
 // chosen for it, and everything is placed again. It returns false if some replicas have to share the group of their active.
 func (p *plan) placeApart() bool {
 	if !p.roomApart() {
@@ -106,7 +106,7 @@ func (p *plan) placeApart() bool {
 		case round == openRounds:
 			open = homes
 		default:
-			return false // the actives are uneven although every vbucket has a home
+			return false // the actives are uneven although every vbucket has a group for its active
 		}
 	}
 }
@@ -116,7 +116,7 @@ func (p *plan) isApart(active, replica []int) bool {
 	return len(active) == 1 && !slices.ContainsFunc(replica, func(node int) bool { return p.group[node] == p.group[active[0]] })
 }
 
-// homes returns the group of each active. Where there is no active, or a replica shares its group, a home is chosen, at
+// homes returns the group of each active. Where there is no active, or a replica shares its group, a group is chosen, at
 // the lowest cost and so that each group gets its share.
 func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	homes = make([]int, len(active))

@@ -60,8 +60,7 @@ type Rules struct {
 	Complete bool
 }
 
-// Validate checks that no node appears twice in a chain, that undefined members come last, and that the map meets the given rules. It returns nil, or
-// an error that joins one *[ChainError] for each invalid chain, describing that chain's first mistake. At most 16 chains are reported.
+// Validate checks that no node appears twice in a chain, that undefined members come last, and that the map meets the given rules. It returns nil, or an error that joins one *[ChainError] for each invalid chain, describing that chain's first error. At most 16 chains are reported.
 func Validate(m Map, rules Rules) error {
 	var errs []error
 	if rules.VBuckets != 0 && len(m) != rules.VBuckets {
@@ -107,7 +106,7 @@ func (r Rules) check(vb int, chain Chain, known map[string]bool) error {
 	return nil
 }
 
-// checkChain finds the first mistake in a chain and its position.
+// checkChain finds the first error in a chain and its position.
 func checkChain(chain Chain, rules Rules, known map[string]bool) (position int, err error) {
 	if rules.Copies != 0 && len(chain) != rules.Copies {
 		return -1, ErrLength

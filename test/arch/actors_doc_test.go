@@ -56,7 +56,7 @@ func TestEmbeddingShowsCodeThatRuns(t *testing.T) {
 	}
 }
 
-// runProgram runs a program that says in comments what it prints.
+// runProgram runs a program whose comments give its expected output.
 func runProgram(t *testing.T, program string) {
 	t.Helper()
 	long.Only(t) // it runs the linker

@@ -10,10 +10,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// advised is a command in a text, or the place for one.
+// advised matches a command in a text, or a placeholder for one.
 var advised = regexp.MustCompile(`\bshearpin (%s|[a-z]+)`)
 
-// notAdvised are texts that look like it: the command's own help, a file's origin, and a name in certificates.
+// notAdvised are texts that only look like advice: the command's own help, a file's origin, and a name in certificates.
 var notAdvised = []string{"shearpin %s", "shearpin at", "shearpin managers"}
 
 // plans are the files whose commands are run or recorded, not advised.

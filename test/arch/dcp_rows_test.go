@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// referenceRow is a row of what the reference was recorded doing, or of its state tables.
+// referenceRow is a row of the reference's recorded behaviour, or of its state tables.
 type referenceRow struct {
 	id string
 	// mark is P, D or N: see the file.
@@ -75,7 +75,7 @@ func rowsOf(name string, rows []referenceRow) []referenceRow {
 	return named
 }
 
-// A story shows rows of the reference: one told in Go is named after them, one in dcp/testdata names them in its first line.
+// A story shows rows of the reference: one written in Go is named after them, one in dcp/testdata names them in its first line.
 type story struct {
 	name, comment string
 	rows          []referenceRow

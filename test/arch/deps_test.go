@@ -28,7 +28,7 @@ var unwanted = []string{
 	"github.com/asynkron/protoactor-go/remote",
 }
 
-// byCommand are those of them that the command needs, to keep its store in etcd.
+// byCommand are the dependencies that the command needs, to keep its store in etcd.
 var byCommand = []string{"google.golang.org/grpc", "go.etcd.io/etcd"}
 
 func TestUnwantedDependenciesStayOut(t *testing.T) {
@@ -59,7 +59,7 @@ func compiled(t *testing.T, packages ...string) []string {
 	return strings.Fields(string(out))
 }
 
-// Whoever embeds the manager, and gives it a store of their own, has nothing to do with etcd.
+// A program that embeds the manager with its own store does not depend on etcd.
 func TestOnlyTheCommandAndItsStoreImportEtcd(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if within(s.dir, "rebalance/cmd/shearpin") || s.dir == "rebalance/store/etcd" || s.dir == "test/support/etcdtest" {

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// Whoever wants something of a KV engine sends a command to where it is. Only what carries those out has connections, and only agents set the
+// All access to a KV engine goes through commands. Only the code that executes them has connections, and only agents set the
 // states of vbuckets.
 func TestOnlyAgentsReachEngines(t *testing.T) {
 	for _, s := range goFiles(t) {
@@ -29,8 +29,7 @@ func TestOnlyAgentsReachEngines(t *testing.T) {
 	}
 }
 
-// askedBy has what speaks against touching a node, with the only files that may look at it: everybody else asks the guard of package nodes. It
-// also has the ways around the guard.
+// askedBy maps each check on a node to the only files that may call it. All other code asks the guard of package nodes. It also lists the calls that bypass the guard.
 var askedBy = map[string][]string{
 	"engines.problem":  {"rebalance/internal/nodes/guard.go"},
 	"age.fact":         {"rebalance/internal/nodes/guard.go"},

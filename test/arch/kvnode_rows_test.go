@@ -29,7 +29,7 @@ func conversations(t *testing.T) []string {
 	return names
 }
 
-// What the node does, as the list says, has tests; and every conversation is one of them.
+// Every listed behaviour of the node has a test, and every recorded conversation is on the list.
 func TestEverythingThatTheNodeDoesHasATest(t *testing.T) {
 	tests, there := testFunctions(t, "."), conversations(t)
 	slices.Sort(there)

@@ -110,7 +110,7 @@ func TestDocumentsNameWhatExists(t *testing.T) {
 	}
 }
 
-// Links to a heading of a document find it.
+// Every link to a heading resolves.
 func TestLinksLeadToHeadings(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([^):#\s]*)#([^)\s]+)\)`)
 	heading := regexp.MustCompile(`(?m)^#+ (.*)$`)
@@ -145,7 +145,7 @@ func exists(t *testing.T, document, name string) {
 	assert.NoErrorf(t, err, "%s points at it", document)
 }
 
-// Tests wait for what they want to see. Virtual time passes through actortest.Elapse, which panics in real time. A test
+// Tests wait for conditions instead of sleeping. Virtual time passes through actortest.Elapse, which panics in real time. A test
 // may wait for a timer to play a slow peer, in files that use a synctest bubble.
 // Only the nested modules, which test real processes, may use package realtime.
 func TestNoTestSleeps(t *testing.T) {

@@ -62,7 +62,7 @@ func TestMachinesDecideAndDoNotAct(t *testing.T) {
 	}
 }
 
-// act says what a piece of code does that a decision must not do, or returns "".
+// act describes a side effect that a decision must not have, or returns "".
 func act(n ast.Node) string {
 	switch n := n.(type) {
 	case *ast.GoStmt:
@@ -129,7 +129,7 @@ func partOfMachine(s source, types map[typeName]bool) bool {
 	})
 }
 
-// A process that wants others to go first tells them first, and cleans up in a later message. Only mailboxes yield, to be fair.
+// A process that wants others to react first notifies them, and cleans up in a later message. Only mailboxes yield, to be fair.
 func TestOnlyMailboxesYield(t *testing.T) {
 	for _, s := range goFiles(t) {
 		if s.test || s.dir == "actors" {

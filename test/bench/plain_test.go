@@ -186,7 +186,7 @@ func (w *plainWorld) idle(n int) (stop func() int) {
 	all := make([]*plainProcess, n)
 	for i := range all {
 		all[i] = w.start(0)
-		all[i].in <- aTick // taken: it has come to rest
+		all[i].in <- aTick // once this is received, the goroutine is idle
 	}
 	return func() (stopped int) {
 		for _, p := range all {

@@ -216,7 +216,7 @@ func (p planned) print(w *tabwriter.Writer, above planned) {
 		p.moves, ms(p.order), growth(p.order, above.order), p.makespan)
 }
 
-// The benchmark measures what it says: every vbucket of a new map moves, once.
+// The benchmark measures a whole rebalance: every vbucket of a new map moves once.
 func TestPlanCostMeasuresWholeRebalances(t *testing.T) {
 	p := measurePlan(t, 256, 8, 1)
 	assert.InDelta(t, 256, p.moves, 10, "hardly a chain is the same in two fresh maps")

@@ -9,7 +9,7 @@ import (
 	"github.com/asynkron/protoactor-go/actor"
 )
 
-// rawWorld is Proto.Actor by itself.
+// rawWorld is Proto.Actor without our packages.
 type rawWorld struct {
 	sys  *actor.ActorSystem
 	root *actor.RootContext
@@ -213,7 +213,7 @@ func (w *rawWorld) crash(period time.Duration, n int, sw *stopwatch) (restarted 
 	return restarted
 }
 
-// rawMember is an actor that reports when it has started and, if anybody wants to know, when it has ended.
+// rawMember is an actor that reports when it has started and, optionally, when it has ended.
 type rawMember struct {
 	w              *rawWorld
 	started, ended *sync.WaitGroup

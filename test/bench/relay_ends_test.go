@@ -34,7 +34,7 @@ func block(value int) ([]byte, int) {
 	return b, n
 }
 
-// playProducer prints its address, sends a number of blocks to whoever connects first, and closes. On request it prints
+// playProducer prints its address, sends a number of blocks to the first client, and closes. On request it prints
 // their checksum.
 func playProducer(args string, out io.Writer) error {
 	var value, blocks int

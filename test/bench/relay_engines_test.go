@@ -24,7 +24,7 @@ type engines struct {
 	load int
 }
 
-// The first byte on a connection to the engines' second address says what it wants to be.
+// The first byte on a connection to the engines' second address selects its role.
 const (
 	loadSource = 's'
 	loadSink   = 'k'

@@ -33,7 +33,7 @@ type mover struct {
 	start func(t testing.TB, producer string, keys sides) (addr string, usage func() usage)
 }
 
-// usage is what a mover has used.
+// usage is a mover's resource usage.
 type usage struct {
 	cpu     time.Duration
 	mallocs uint64 // of Go's heap
@@ -195,7 +195,7 @@ func haproxy(t testing.TB, path, producer string, keys sides) (string, func() us
 	}, "\n")), 0o600))
 	p := launch(t, "haproxy", exec.Command(path, "-db", "-q", "-f", config))
 	for begin := time.Now(); ; {
-		// Do not check by connecting: whoever connects is the consumer.
+		// Do not check by connecting: the first connection becomes the consumer.
 		if listening(addr) {
 			break
 		}

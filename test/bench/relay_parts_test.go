@@ -55,7 +55,7 @@ type part struct {
 }
 
 // cast starts a process for a part. The test waits for its end with done; otherwise the process is killed at the end of
-// the test. The engines stand for other machines, so they must not take processor time from what is measured.
+// the test. The engines stand for other machines, so they must not take processor time from the measured process.
 func cast(t testing.TB, name string, args ...any) *part {
 	t.Helper()
 	self, err := os.Executable()

@@ -45,7 +45,7 @@ func newKeyFile(t testing.TB) keyFile {
 	return keyFile(path)
 }
 
-// secure does the handshake, if there is a file. [relay.UnderTLS] makes no difference to other movers than the relay.
+// secure does the handshake, if a certificate file is given. [relay.UnderTLS] makes no difference to other movers than the relay.
 func (k keyFile) secure(conn net.Conn, role func(net.Conn, *tls.Config) *tls.Conn) (net.Conn, error) {
 	if k == unencrypted {
 		return conn, nil

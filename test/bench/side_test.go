@@ -93,7 +93,7 @@ func (r row) byRounds(other int) []float64 {
 	return ratios
 }
 
-// over divides; without anything to compare with it returns zero.
+// over returns a ratio, or zero if there is no baseline.
 func over(a, b float64) float64 {
 	if b == 0 {
 		return 0

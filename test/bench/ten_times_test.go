@@ -23,8 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// To create ten times as many buckets costs about ten times as much. What counts is the memory that was allocated, because on a busy machine
-// times say little, and work that is repeated for every bucket that is already there shows in both.
+// To create ten times as many buckets costs about ten times as much. It measures allocations, because timings are unreliable on a busy machine, and work that is repeated for each existing bucket shows in both.
 func TestTenTimesAsManyBuckets(t *testing.T) {
 	few, many := createBuckets(t, 3), createBuckets(t, 30)
 	assert.Less(t, many, 15*few)
@@ -55,7 +54,7 @@ func createBuckets(t *testing.T, n int) uint64 {
 }
 
 // Ten times as many vbuckets cost about ten times as much to write. Each move commits a chain, and each commit writes the whole map: without a
-// limit that would be a hundred times as much. What counts are the bytes that reach the store, in virtual time.
+// limit that would be a hundred times as much. It measures the bytes written to the store, in virtual time.
 func TestTenTimesAsManyVBuckets(t *testing.T) {
 	few, many := commitAll(t, 400), commitAll(t, 4000)
 	assert.Less(t, many, 15*few)

@@ -136,8 +136,7 @@ var workloads = []workload{
 	},
 }
 
-// aboutLinear is how much more a child may cost among a hundred times as many. Caches and garbage collection add
-// something; anything quadratic would show as a hundred.
+// aboutLinear is how much more a child may cost among a hundred times as many. Caches and garbage collection add some overhead; quadratic growth would show as a factor of 100.
 const aboutLinear = 2
 
 // rate returns how many million units of n were done per second.
@@ -158,7 +157,7 @@ func p50(t testing.TB, n int, work func(*stopwatch) int) []float64 {
 	return []float64{w.p50()}
 }
 
-// idle returns what an idle process needs.
+// idle returns the cost of an idle process.
 func idle(t testing.TB, w world, n int) []float64 {
 	t.Helper()
 	memory, goroutines := resident(), runtime.NumGoroutine()

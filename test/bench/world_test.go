@@ -11,18 +11,18 @@ type world interface {
 	castWithin(n int) int
 
 	// call makes n calls to one process, one after the other, and returns how many gave the right answer. A bound of
-	// zero is no timeout. It laps after each call.
+	// zero is no timeout. It records a lap after each call.
 	call(bound time.Duration, n int, w *stopwatch) int
 	// callWithin is call from another process, without a timeout.
 	callWithin(n int, w *stopwatch) int
 
-	// spawn starts and stops a process, n times, and returns how many were seen dead before the next start. It laps
+	// spawn starts and stops a process, n times, and returns how many were seen dead before the next start. It records a lap
 	// after each.
 	spawn(n int, w *stopwatch) int
 	// spawnUnseen is spawn without waiting for each end; it returns when all have ended.
 	spawnUnseen(n int) int
 
-	// crash makes a supervised child panic, n times, and returns how many new incarnations started. It laps in the
+	// crash makes a supervised child panic, n times, and returns how many new incarnations started. It records a lap in the
 	// first callback of each. Restarts are counted within a period; if that is zero, a world may count all restarts if
 	// that is faster.
 	crash(period time.Duration, n int, w *stopwatch) int

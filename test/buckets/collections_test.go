@@ -185,7 +185,7 @@ func TestAChangeOfCollectionsFailsIfAnyNodeRefusesIt(t *testing.T) {
 	awaitManifests(w, `"later"`, `"last"`, "n1")
 }
 
-// watchedWrites is a connection that shows a function what it is about to send.
+// watchedWrites is a connection that passes each write to a callback before sending it.
 type watchedWrites struct {
 	net.Conn
 	before func([]byte)

@@ -122,7 +122,7 @@ func TestReplicasAreVerifiedUnderWrites(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, w.Set("lost", "x"))
 	vb := w.VB("lost")
-	for i, more := 0, 0; more < 2; i++ { // later ones hide the gap
+	for i, more := 0, 0; more < 2; i++ { // later writes hide the gap
 		if key := fmt.Sprint(i); w.VB(key) == vb {
 			require.NoError(t, w.Set(key, "x"))
 			more++

@@ -21,7 +21,7 @@ import (
 
 var released = flag.String("released", "", "add what is exported by the release in this folder to testdata/api.txt")
 
-// Whatever a release exported is still there, and has the same type. A type may have moved, if the old name is an alias of it.
+// Every name that a release exported still exists, with the same type. A type may have moved, if the old name is an alias of it.
 func TestExportedNamesAreKept(t *testing.T) {
 	t.Parallel()
 	const file = "testdata/api.txt"
@@ -105,7 +105,7 @@ func listAPI(t *testing.T, folder string, before []string) []string {
 const module = "github.com/shearpin/shearpin/"
 
 type listing struct {
-	// names are those by which types are known, wherever they stand.
+	// names are the public names of types, wherever they are declared.
 	names map[*types.TypeName]string
 	lines []string
 }
@@ -158,7 +158,7 @@ func (l *listing) object(name string, object types.Object) {
 	}
 }
 
-// named lists a type with its fields and methods. An interface is one line: who implements it must not need more methods.
+// named lists a type with its fields and methods. An interface is one line, because adding a method would break its implementations.
 func (l *listing) named(name string, named *types.Named) {
 	if under, ok := named.Underlying().(*types.Struct); ok {
 		l.addf("type %s struct", name)

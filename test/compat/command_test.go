@@ -47,7 +47,7 @@ func built(sources, name string) (path string, err error) {
 	return path, quietly(sources, "go", "build", "-ldflags=-s -w", "-o", path, "./rebalance/cmd/shearpin")
 }
 
-// quietly runs a command, and returns what it says if it fails.
+// quietly runs a command, and returns its output if it fails.
 func quietly(dir, name string, args ...string) error {
 	cmd := exec.CommandContext(context.Background(), name, args...)
 	cmd.Dir = dir

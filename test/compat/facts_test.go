@@ -128,7 +128,7 @@ func recorded(text string) facts {
 	return f
 }
 
-// brief leaves out what follows from the rest: that something with keys is an object, something with elements a list,
+// brief leaves out implied facts: that something with keys is an object, something with elements a list,
 // and a word a string.
 func (f facts) brief() facts {
 	short := maps.Clone(f)
@@ -147,7 +147,7 @@ func (f facts) brief() facts {
 }
 
 // compared returns the record if all of it was seen, otherwise what was seen. Rewriting a record keeps only what was
-// seen both times; to start afresh, delete it first. The record "anything" is for what differs in every run.
+// seen both times; to start afresh, delete it first. The record "anything" is for output that differs in every run.
 func compared(record string, seen facts) string {
 	expected := recorded(record)
 	if expected["anything"] {

@@ -134,13 +134,13 @@ func (s *session) run(lines string) facts {
 // learn reads an answer, whose id later requests can use.
 func (s *session) learn(seen facts, answer []byte) {
 	if !seen.learnJSON(answer) {
-		return // it is for people
+		return // this output is for people, not programs
 	}
 	var named struct {
 		ID      string
 		Buckets []struct{ Moves []struct{ VB int } }
 	}
-	_ = json.Unmarshal(answer, &named) // what is of another type stays empty
+	_ = json.Unmarshal(answer, &named) // values of other types stay empty
 	if named.ID != "" {
 		s.known["$id"] = named.ID
 	}

@@ -54,7 +54,7 @@ func TestNodesOpenDataOfEarlierReleases(t *testing.T) {
 	}
 }
 
-// found returns the facts about what a node has.
+// found returns the facts about a node's data.
 func found(t *testing.T, dir, name string) facts {
 	node := startStored(t, dir, name)
 	defer func() { require.NoError(t, node.Close()) }()

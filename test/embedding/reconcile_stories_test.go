@@ -323,7 +323,7 @@ func (s *story) judge() {
 	s.notef("converged")
 }
 
-// failingStore fails the next few writes. Every other one takes effect all the same.
+// failingStore fails the next few writes. Every second one takes effect anyway.
 type failingStore struct {
 	store.Store
 	left atomic.Int32

@@ -14,8 +14,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// manifest makes a manifest: the default scope with the default collection and these, and the scope "shop", number 9,
-// with those after a bar.
+// manifest builds a manifest. The given collections go into the default scope, and those after a "|" into the scope "shop", which has ID 9.
 func manifest(uid uint64, collections string) kv.Manifest {
 	list := func(words string) string {
 		var out []string
@@ -196,7 +195,7 @@ func (b *bucket) stream(name, filter string) (status mcbp.Status, next func() st
 	}
 }
 
-// Changes of collections have their place among the changes of documents. A stream can be limited to some collections,
+// Collection events are ordered with the changes of documents. A stream can be limited to some collections,
 // or to a scope, and ends when these are gone.
 func TestStreamsCarryCollectionEvents(t *testing.T) {
 	b := createServing(t)
@@ -249,7 +248,7 @@ func TestStreamsCarryCollectionEvents(t *testing.T) {
 	assert.Equal(t, "end: "+mcbp.EndFilterEmpty.String(), shop())
 }
 
-// A replica has the collections that its producer tells it of, with their documents, and serves them once it is active,
+// A replica has the collections that its producer streams to it, with their documents, and serves them once it is active,
 // whatever its node's manifest says.
 func TestAReplicaFollowsTheCollectionsOfItsProducer(t *testing.T) {
 	b := createBucket(t)
@@ -333,7 +332,7 @@ func TestStatisticsOfCollections(t *testing.T) {
 	}
 }
 
-// Whoever waits for a durable write in a collection that is dropped gets an answer, and later writes are not held up.
+// A client that waits for a durable write in a collection that is dropped gets an answer, and later writes are not held up.
 func TestADurableWriteEndsWithItsCollection(t *testing.T) {
 	b := createBucket(t)
 	require.NoError(t, b.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{b.node.name, "missing"}}))

@@ -14,7 +14,7 @@ import (
 
 func key(seqno uint64) string { return fmt.Sprintf("k%d", seqno) }
 
-// Within a snapshot, the snapshot's end is higher than what has arrived; this test shows which statistic is which.
+// Within a snapshot, the snapshot's end is higher than the last received seqno; this test shows which statistic is which.
 func TestTheReceivedSeqnoIsNotTheSnapshotEnd(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)
@@ -41,7 +41,7 @@ func TestAPromotedCopyBeginsAtItsLastCompleteSnapshot(t *testing.T) {
 	producer := b.dcp("replication:promoted", kv.Consumer)
 	stream := producer.feed(3, 0)
 	producer.snapshot(stream, mcbp.SnapshotMarker{Start: 1, End: 50, Flags: mcbp.SnapshotDisk | mcbp.SnapshotCheckpoint}, 1, 50)
-	require.NoError(t, b.SeqnoPersistence(t.Context(), 3, 50)) // the history is written for what is on disk
+	require.NoError(t, b.SeqnoPersistence(t.Context(), 3, 50)) // the failover entry is based on the persisted data
 	producer.snapshot(stream, mcbp.SnapshotMarker{Start: 51, End: 200, Flags: mcbp.SnapshotDisk | mcbp.SnapshotCheckpoint}, 51, 150)
 	eventually(t, "150 documents have arrived", func() bool {
 		info, err := b.VBucketDetails(t.Context(), 3)
@@ -155,7 +155,7 @@ func TestAReplicaReportsItsPreparedSeqno(t *testing.T) {
 	})
 }
 
-// A replica discards what its active does not have, and asks again from there, or from the beginning.
+// A replica discards the changes that its active lacks, and asks again from there, or from the beginning.
 func TestAReplicaDiscardsChangesThatItsActiveLacks(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketReplica)

@@ -92,7 +92,7 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 		exited = make(chan struct{})
 		go func() {
 			defer close(exited)
-			_ = process.Wait() // killed, as it was to be, or what it said tells why
+			_ = process.Wait() // either we killed it, or its output explains the exit
 		}()
 		for deadline := time.Now().Add(patience); ; {
 			if info, err := os.Stat(prepared.Ready); err == nil && info.Size() > 0 {

@@ -133,7 +133,7 @@ func startEmbedded(options kvnode.Options) (*node, error) {
 			n.SetDiskRate(1)
 			return func() { n.SetDiskRate(0) }
 		},
-		close: func() { _ = n.Close() }, // it goes with its folder
+		close: func() { _ = n.Close() }, // it is deleted with its folder
 		lacking: func(t *testing.T, privilege, bucket string) kv.Endpoint {
 			weak, err := kvnode.Start(kvnode.Options{Name: name, WithoutPrivileges: []string{privilege}})
 			require.NoError(t, err)
@@ -158,7 +158,7 @@ var buckets atomic.Int64
 // createBucket creates a bucket of 16 vbuckets for this test, which does not admit clients yet.
 func createBucket(t *testing.T) *bucket { return createOn(t, theNode(t)) }
 
-// createServing creates one that serves clients, with vbucket 3.
+// createServing creates a bucket that serves clients, with vbucket 3.
 func createServing(t *testing.T) *bucket {
 	b := createBucket(t)
 	b.serve()

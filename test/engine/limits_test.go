@@ -12,7 +12,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Above 96 % of a bucket's quota, an engine refuses new streams with a temporary failure. What exempts a user is the name, not any privilege.
+// Above 96 % of a bucket's quota, an engine refuses new streams with a temporary failure. A user is exempt by name, not by privilege.
 func TestAFullBucketOnlyGivesStreamsToNsServer(t *testing.T) {
 	on := realEngine(t, "memory threshold for streams")
 	on.mustBeOurs(t)

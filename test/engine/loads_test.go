@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// These rules are about what a bucket does between being loaded from disk and admitting clients, and what it tells of that afterwards.
+// These rules are about what a bucket does between being loaded from disk and admitting clients, and what it reports about that afterwards.
 
 // createRestartable is createServing for a test that restarts the node.
 func createRestartable(t *testing.T) *bucket {
@@ -139,7 +139,7 @@ func TestACrashOnlyAddsBranchesToActives(t *testing.T) {
 	assert.Len(t, b.branches(3), 2)
 }
 
-// After a clean stop nothing is forgotten, and nothing marks where the load ended: changes before admission continue the old branch.
+// After a clean stop nothing is forgotten, and nothing marks where the loaded data ends: changes before admission continue the old branch.
 func TestACleanStopAddsNoBranch(t *testing.T) {
 	b := createRestartable(t)
 	for _, key := range []string{"k1", "k2"} {

@@ -65,7 +65,7 @@ func (b *bucket) beginDurably(op mcbp.Opcode, vb uint16, key string) *peer {
 	return client
 }
 
-// A write times out without a majority of each chain, in which empty slots count too. Copies outside the topology have no say.
+// A write times out without a majority of each chain, in which empty slots count too. Copies outside the topology don't count.
 func TestADurableWriteNeedsAMajorityOfEachChain(t *testing.T) {
 	self := theNode(t).name
 	for name, c := range map[string]struct {
@@ -114,7 +114,7 @@ func TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots(t *
 	assert.Equal(t, mcbp.StatusDurabilityImpossible, b.durableSet(3, "k"))
 }
 
-// What a replica has confirmed doesn't count for later writes, so an active acknowledges none once its replica's stream has ended.
+// A replica's earlier confirmations don't count for later writes, so an active acknowledges none once its replica's stream has ended.
 func TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite(t *testing.T) {
 	b := createServing(t)
 	b.chain(3, b.node.name, "b")

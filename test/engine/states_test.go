@@ -106,7 +106,7 @@ const (
 	withUser   = "a document with a user's attribute"
 )
 
-// situation is what a command finds. The number of the vbucket is that of its state.
+// situation is the state in which a command runs. The number of the vbucket is that of its state.
 type situation struct {
 	state    mcbp.VBucketState
 	document string

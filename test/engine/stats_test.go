@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A STAT without a group tells what the usual tools show: cbstats all, cbc stats, monitoring.
+// A STAT without a group returns the statistics that the usual tools show: cbstats all, cbc stats, monitoring.
 func TestStatisticsWithoutAGroup(t *testing.T) {
 	b := createBucket(t)
 	b.become(3, mcbp.VBucketActive)

@@ -211,7 +211,7 @@ func (p *parts) single(one part) string {
 	return changed
 }
 
-// A macro stands for what a change gets only when it is accepted: its CAS, with the lowest byte first, and its seqno.
+// A macro expands to a value that is only known once the change is accepted: its CAS, in little-endian order, or its seqno.
 func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
 	_, p := newParts(t)
 	const macro = mcbp.SubdocXattr | mcbp.SubdocExpandMacros
@@ -238,7 +238,7 @@ func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
 	}
 }
 
-// A change of parts sets the expiry anew, unless the request asks to leave it alone.
+// A subdoc mutation resets the expiry, unless the request asks to preserve it.
 func TestASubdocMutationSetsTheExpiry(t *testing.T) {
 	_, p := newParts(t)
 	const far = 0xf0000000

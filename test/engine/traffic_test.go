@@ -67,7 +67,7 @@ func TestDurableWritesCommitWhileTrafficIsDisabled(t *testing.T) {
 	assert.Equal(t, prepared+1, states[3].HighSeqno)
 }
 
-// A node sends clients away from a dead copy only if it lets them in. Else it asks them to try again, for ever.
+// A dead copy only redirects clients once the node admits them. Until then, it keeps answering with a temporary failure.
 func TestADeadCopyRedirectsClientsOnceTheyAreAdmitted(t *testing.T) {
 	b := createServing(t)
 	require.NoError(t, b.DisableTraffic(t.Context()))

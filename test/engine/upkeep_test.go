@@ -29,7 +29,7 @@ func TestAFileShrinksOnlyOnCompaction(t *testing.T) {
 	assert.Equal(t, "1", string(item.Value))
 }
 
-// Tombstones stay until a compaction is told up to when to purge them. The last change of all is kept.
+// Tombstones stay until a compaction is given a purge time. The last change of all is kept.
 func TestTombstonesArePurgedOnRequest(t *testing.T) {
 	b := createOn(t, realEngine(t, "compaction: it remembers all deletions"))
 	b.serve()

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// action is something that can happen in a world; the meaning of a and b depends on its kind.
+// action is a possible event in a world; the meaning of a and b depends on its kind.
 type action struct{ kind, a, b uint8 }
 
 const (
@@ -30,7 +30,7 @@ const (
 	actLateEnd                   // the producer's engine ends the closed stream of vbucket a
 	actStrange                   // an engine sends the strange frame a about vbucket b, and the relay reads it
 	actRead                      // the relay reads a frame from side a
-	actWrite                     // the relay writes what it holds from side a
+	actWrite                     // the relay writes its buffered frames from side a
 	actClose                     // the engine of side a closes its socket
 	actReset                     // the engine of side a resets its connection
 	actExit                      // the producer's connection exits, because the relay has lost its socket
@@ -46,7 +46,7 @@ const (
 	tickFull
 )
 
-// actions lists what can happen next, always in the same order.
+// actions lists the possible next actions, always in the same order.
 func (w *world) actions(all []action) []action {
 	all = all[:0]
 	if w.closed || w.broken != nil {
@@ -244,7 +244,7 @@ func (w *world) do(a action) {
 	}
 }
 
-// terminate is the manager ending the link after its planned stop; nobody waits by then.
+// terminate simulates the manager ending the replication after its planned stop, when no caller is waiting.
 func (w *world) terminate() {
 	w.tally.count(invOnce)
 	for i, c := range w.callers {
@@ -277,7 +277,7 @@ func (w *world) connect(side relay.Side, opened bool) {
 	w.mailToReplicator(message{kind: mailOpened, role: side, conn: w.procs[side].conn})
 }
 
-// read is the relay reading a frame, asking about it if necessary, and passing it on or not.
+// read simulates the relay reading a frame, asking about it if necessary, and passing it on or not.
 func (w *world) read(side relay.Side) {
 	f := w.from[side][0]
 	w.from[side] = w.from[side][1:]

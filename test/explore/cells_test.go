@@ -97,7 +97,7 @@ func (a atlas) impossible(c cell) *rule {
 	return nil
 }
 
-// lookAtCells compares what was visited with what is possible.
+// lookAtCells compares the visited cells with the possible ones.
 func lookAtCells(t *testing.T, visited map[cell]int) {
 	t.Helper()
 	a := readAtlas(t)

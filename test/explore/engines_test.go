@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// The engines have all the freedom that real ones were seen to take, and some more if the config allows it. Each keeps
+// The simulated engines can do everything that real ones were seen to do, and more if the config allows it. Each keeps
 // its frames in order; between the engines there is no order.
 
 // consumerEngine is the node that receives the documents.

@@ -22,7 +22,7 @@ var (
 	ask      = flag.String("explore.ask", "", "ask for one promise only, by its sentence")
 )
 
-// An exploration that finds nothing may be blind. Each file in testdata/mistakes is a mistake that somebody could make,
+// An exploration that finds nothing may just be unable to detect bugs. Each file in testdata/mistakes is a mistake that somebody could make,
 // or has made: a sentence about it, the exploration that must find it, the invariant that it breaks, and the change to
 // the code. An overlay compiles the machines with it; the sources in the repository stay unchanged.
 type mistake struct {
@@ -126,7 +126,7 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// make explores the machines with the mistake and returns what the search says.
+// make explores the machines with the mistake and returns the output of the search.
 func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	t.Helper()
 	dir := t.TempDir()

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// referee sees the same frames as a connection's machine and says what must follow from them. It knows nothing about
+// referee sees the same frames as a connection's machine and computes the expected results. It knows nothing about
 // the machine, only what was sent and read on this connection.
 type referee struct {
 	vbs [maxVBs]record
@@ -20,7 +20,7 @@ type referee struct {
 	stopping bool
 }
 
-// record is what was sent and read about a vbucket.
+// record tracks the frames sent and read for a vbucket.
 type record struct {
 	// add means that an ADD_STREAM is unanswered. takeover means that a takeover is in progress: until the consumer has
 	// acknowledged active and answered the ADD_STREAM, or the takeover has failed.
@@ -46,7 +46,7 @@ type record struct {
 	// Only a fence helps then.
 	apart bool
 
-	// moved is the time of the last progress with what is awaited.
+	// moved is the time of the last progress of the pending operation.
 	moved, accepted    int
 	rolled, isAccepted bool
 	// ticked is the number of stream frames at the last tick.
@@ -85,7 +85,7 @@ func (w *world) blame(vb int, c cause) {
 	}
 }
 
-// blameOthers records that a stream was closed, for calls that were not the only ones about it.
+// blameOthers records that a stream was closed, for other calls on the same vbucket.
 func (w *world) blameOthers(vb int) {
 	for i := range w.callers {
 		if !w.callers[i].alone {
@@ -149,7 +149,7 @@ const (
 	crashOfEnd
 )
 
-// verdict is what must follow from a frame.
+// verdict is the expected result of a frame.
 type verdict struct {
 	crash  crashKind
 	pass   bool
@@ -159,7 +159,7 @@ type verdict struct {
 	opaque mcbp.Opaque
 }
 
-// judge records a frame and says what must follow from it.
+// judge records a frame and returns its expected result.
 func (r *referee) judge(w *world, from relay.Side, f mcbp.Frame) verdict {
 	out := verdict{pass: true, vb: -1, opaque: f.Opaque()}
 	switch {
@@ -405,7 +405,7 @@ func (r *referee) stop(w *world) {
 	}
 }
 
-// expired lists what has timed out, by the kind of crash that must follow: adds before takeovers before closes.
+// expired lists the operations that have timed out, by the kind of crash that must follow: adds before takeovers before closes.
 func (r *referee) expired(w *world) (adds, takeovers, closes []uint16) {
 	for vb := range w.cfg.vbs {
 		v := &r.vbs[vb]
@@ -550,7 +550,7 @@ func (r *referee) answeredCaller(w *world, c *caller, errs map[uint16]error) {
 	}
 }
 
-// reasonOfAll is what must have happened for a call to fail as a whole.
+// reasonOfAll returns the causes that justify the failure of a whole call.
 func reasonOfAll(err error) cause {
 	var late *dcp.NotConnectedError
 	switch {
@@ -564,7 +564,7 @@ func reasonOfAll(err error) cause {
 	return causeCrash
 }
 
-// reasonOf is what must have happened for an error about a vbucket.
+// reasonOf returns the causes that justify an error for one vbucket.
 func reasonOf(err error) cause {
 	var (
 		refused *dcp.StreamStatusError

@@ -35,7 +35,7 @@ type node struct {
 // keepWorlds bounds the unexpanded worlds in memory; others are rebuilt from their story.
 const keepWorlds = 100_000
 
-// The first states of a search, and then every so many, are reached again from the start, to check that they are
+// The first states of a search, and then a regular sample, are reached again from the start, to check that they are
 // reproducible.
 const (
 	replayFirst = 1024

@@ -61,11 +61,11 @@ type violation struct {
 // cell is an event in a state.
 type cell struct{ machine, state, event string }
 
-// tally counts what was seen in all worlds of a search.
+// tally counts the coverage of all worlds in a search.
 type tally struct {
 	checks [invariants]int
 	cells  map[cell]int
-	// story, if set, receives what happens.
+	// story, if set, receives a description of each event.
 	story func(string)
 }
 
@@ -165,7 +165,7 @@ func (w *world) stageOfReplicator() string {
 	return string(bytes.Join(words, []byte(" ")))
 }
 
-// words are part of a story: they are only made if somebody listens.
+// words are part of a story: they are only formatted if it is being recorded.
 type words func() string
 
 func (w words) String() string { return w() }
@@ -203,7 +203,7 @@ func describeReply(e dcp.RawReply) string {
 	return describeErrors(e.Errs)
 }
 
-// inWords is a frame that is only formatted if somebody listens.
+// inWords is a frame that is only formatted if the story is being recorded.
 type inWords mcbp.Frame
 
 func (t inWords) String() string {

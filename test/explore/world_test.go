@@ -12,13 +12,12 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// world is one state of everything: two engines, four queues of frames, the processes of one link with the machines that
-// ship, and the callers. What can happen next is listed by actions; do makes it happen.
+// world is the complete state: two engines, four queues of frames, the processes of one replication with the production machines, and the callers. What can happen next is listed by actions; do makes it happen.
 type world struct {
 	cfg   *config
 	tally *tally
 	now   int // in steps
-	// faults counts what engines and sockets did that they need not have done, if that is limited.
+	// faults counts the faults of engines and sockets, if their number is limited.
 	faults int
 
 	consumer consumerEngine
@@ -40,11 +39,11 @@ type world struct {
 	started uint64
 	// known are the connections that the replicator has heard of last.
 	known [2]*dcp.RawConn
-	// open are the calls that the connection machine was told of and has not answered.
+	// open are the calls that the connection machine has received and not yet answered.
 	open []dcp.RawCall
 	// restart is what the supervisor does next.
 	restart []restartStep
-	// toldUp and toldLost are the news of this incarnation so far.
+	// toldUp and toldLost record the events of this incarnation so far.
 	toldUp, toldLost bool
 	// lost is set when the producer's socket failed: its connection exits first.
 	lost bool
@@ -61,10 +60,9 @@ type world struct {
 	nextCall        dcp.RawCall
 
 	referee referee
-	// cause is what the action in hand does that may be an error's reason for every caller.
+	// cause holds the effects of the current action that may justify an error for any caller.
 	cause cause
-	// hearing says that the frame in hand is the end of a live stream, hearingOf of which vbucket, and heard that it was
-	// told.
+	// hearing means that the current frame ends a live stream, hearingOf is its vbucket, and heard means that the end was reported.
 	hearing, heard bool
 	hearingOf      int
 	broken         *violation
@@ -83,23 +81,23 @@ type restartStep struct {
 	role  relay.Side
 }
 
-// caller is somebody who waits for an answer.
+// caller is a pending call.
 type caller struct {
 	waiting bool
 	id      dcp.RawCall
 	changes []dcp.RawChange
 	since   int
-	// alone says that nobody else has asked for anything that concerns the same vbuckets meanwhile.
+	// alone means that no other call has involved the same vbuckets meanwhile.
 	alone bool
-	// told says that the connection machine has answered, or, of a stop, that it was asked.
+	// told means that the connection machine has answered or, for a stop, has received the request.
 	told bool
-	// causes is what has happened meanwhile that may be an error's reason, by vbucket.
+	// causes are the events since the call that may justify an error, by vbucket.
 	causes [maxVBs]cause
 	// fenced is the last incarnation whose streams a fence is about.
 	fenced uint64
 }
 
-// message is one between the replicator and its connections.
+// message is a message between the replicator and its connections.
 type message struct {
 	kind    messageKind
 	role    relay.Side
@@ -194,7 +192,7 @@ func (w *world) traffic(full bool) dcp.RawTraffic {
 
 // The processes.
 
-// restartNext carries out the supervisor's next step. A connection that is to be taken down may fall by itself just before.
+// restartNext carries out the supervisor's next step. A connection that is about to be stopped may crash just before.
 func (w *world) restartNext(byItself bool) {
 	s := w.restart[0]
 	w.restart = w.restart[1:]
@@ -216,7 +214,7 @@ func (w *world) restartNext(byItself bool) {
 	w.mailToReplicator(message{kind: mailStarted, role: s.role, conn: w.procs[s.role].conn})
 }
 
-// endProcess ends one connection process: both sockets close, whatever was on its way in them is gone.
+// endProcess ends one connection process: both sockets close, and the frames in flight are lost.
 func (w *world) endProcess(side relay.Side, reason error) {
 	p := w.procs[side]
 	w.procs[side] = process{}
@@ -270,7 +268,7 @@ func (w *world) mailToConn(m message) {
 	}
 }
 
-// deliver hands over all messages, unless they take their time.
+// deliver hands over all messages, unless they are delayed.
 func (w *world) deliver() {
 	for !w.cfg.mail && w.broken == nil && len(w.toReplicator)+len(w.toConn) > 0 {
 		if len(w.toReplicator) > 0 {
@@ -383,7 +381,7 @@ func (w *world) performR(effects []dcp.RawEffect) {
 	}
 }
 
-// published is news of the link: it is up once, and lost once, in each incarnation.
+// published checks an event of the replication: each incarnation is reported up once and lost once.
 func (w *world) published(e dcp.Event) {
 	w.tally.count(invNews)
 	told := &w.toldLost
@@ -400,7 +398,7 @@ func (w *world) published(e dcp.Event) {
 	*told = true
 }
 
-// performC carries out what the connection machine wants. It reports whether the machine has crashed.
+// performC carries out the connection machine's effects. It reports whether the machine has crashed.
 func (w *world) performC(effects []dcp.RawEffect) (reason error) {
 	for i, e := range effects {
 		switch e := e.(type) {
@@ -431,7 +429,7 @@ func (w *world) performC(effects []dcp.RawEffect) (reason error) {
 	return reason
 }
 
-// closeCall is the answer of the connection to one of the calls that it was told of.
+// closeCall handles the connection's answer to one of its calls.
 func (w *world) closeCall(id dcp.RawCall) {
 	w.tally.count(invOnce)
 	i := slices.Index(w.open, id)
@@ -442,7 +440,7 @@ func (w *world) closeCall(id dcp.RawCall) {
 	w.open = slices.Delete(slices.Clone(w.open), i, i+1)
 }
 
-// goesOn is for what is never a reason to crash.
+// goesOn is for events that must never cause a crash.
 func (w *world) goesOn(reason error) {
 	w.tally.count(invCrash)
 	if reason != nil {
@@ -550,7 +548,7 @@ func (w *world) waits(id dcp.RawCall) bool {
 	return false
 }
 
-// reply is the replicator's answer to somebody.
+// reply is the replicator's answer to a caller.
 func (w *world) reply(e dcp.RawReply) {
 	w.tally.count(invOnce)
 	if w.fencer.waiting && w.fencer.id == e.Call {

@@ -75,7 +75,7 @@ func TestAFailoverDoesNotWaitForAReplicaThatHangs(t *testing.T) {
 				assert.Contains(t, report.Buckets[0].Promoted, uint16(vb), "%v", report.Err)
 			}
 		}
-		require.Eventually(t, func() bool { // what n2 serves itself had to wait
+		require.Eventually(t, func() bool { // requests for n2's own vbuckets had to wait
 			report, err := w.Cluster.Failover(w.Ctx, rebalance.FailoverRequest{Nodes: []string{"n1"}})
 			return err == nil && report.Err == nil
 		}, 20*time.Second, 10*time.Millisecond)

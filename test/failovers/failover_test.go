@@ -208,7 +208,7 @@ func TestACopyThatMissedWritesIsNotPromoted(t *testing.T) {
 			}
 		}
 		for _, name := range []string{"n0", "n1"} {
-			require.NoError(t, w.Nodes[name].Stop()) // killed, they would lose plain writes
+			require.NoError(t, w.Nodes[name].Stop()) // if they were killed, they would lose plain writes
 			w.Kill(name)
 		}
 		w.StartAgain("n2")

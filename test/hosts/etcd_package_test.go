@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The first host has an etcd of its operator's, and the second one that is too old.
+// The first host has an etcd that the operator installed, and the second host has one that is too old.
 func TestThePackagedEtcdReplacesNoneThatIsInUse(t *testing.T) {
 	const running = "readlink /proc/$(systemctl show --value -p MainPID shearpin-etcd)/exe"
 	s := newSite(t, 3)

@@ -49,7 +49,7 @@ func TestTheTutorialClusterSurvivesFaults(t *testing.T) {
 
 func (s *site) awaitHealthy() { s.hosts[0].shearpin("wait --healthy") }
 
-// awaitStatus waits until status says something.
+// awaitStatus waits until status prints the given text.
 func (s *site) awaitStatus(text string) {
 	s.eventually(func(c *assert.CollectT) {
 		said, _ := s.hosts[0].try("cd /etc/shearpin; shearpin status") // its exit status is not the point

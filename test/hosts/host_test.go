@@ -165,7 +165,7 @@ func (h *host) boot() {
 	require.NoError(h.site.t, h.running.Start())
 }
 
-// cut pulls the network cable and then the plug, so that peers are not told. Unlike in a real power cut, the page cache survives.
+// cut disconnects the network and then powers the machine off, so that peers get no notice. Unlike in a real power cut, the page cache survives.
 func (h *host) cut() {
 	if h.running == nil {
 		return
@@ -240,7 +240,7 @@ func (s *site) makeDisk() string {
 	return makeDisk
 }
 
-// adapt changes the manual's commands as the tutorial tells those to who can't log in as root.
+// adapt changes the manual's commands as the tutorial describes for users who can't log in as root.
 func (s *site) adapt(commands string) string {
 	if !s.cloud {
 		return commands

@@ -112,7 +112,7 @@ func (c *busy) requireWrites() {
 	c.t.Logf("%d durable writes so far, none lost", len(all))
 }
 
-// then runs a step, after which the cluster must be in order and have all its data.
+// then runs a step, after which the cluster must be healthy and have all its data.
 func (c *busy) then(name string, run func()) {
 	c.step(name, func(*site) {
 		run()
@@ -130,7 +130,7 @@ func (c *busy) spare() *host {
 	return h
 }
 
-// awaitStatus waits until status on the operator's machine says something.
+// awaitStatus waits until status on the operator's machine prints the given text.
 func (c *busy) awaitStatus(text string) {
 	c.eventually(func(t *assert.CollectT) {
 		said, _ := c.try("shearpin status") // its exit status is not the point

@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// runIsolated does what needs the network, and then runs this program again without one.
+// runIsolated does the work that needs the network, and then runs this program again without one.
 func runIsolated() (err error) {
 	if os.Geteuid() != 0 {
 		return errors.New("only root can boot the hosts")

@@ -57,7 +57,7 @@ func queryPrometheus(ctx context.Context, expression string) (series []map[strin
 	return series, err
 }
 
-// awaitSeries waits until so many series match an expression, and returns them. It logs when, and which alerts are firing then.
+// awaitSeries waits until the given number of series match an expression, and returns them. It logs when, and which alerts are firing then.
 func (s *site) awaitSeries(since time.Time, count int, expression string) (series []map[string]string) {
 	s.t.Helper()
 	s.eventually(func(c *assert.CollectT) {

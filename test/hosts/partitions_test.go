@@ -87,7 +87,7 @@ func (p *partitioned) cutOffTogether() {
 	p.requireKeys(vb, "together", 100)
 }
 
-// The replica goes on replicating while no manager hears it. It is excluded from the topology, so the two can't acknowledge anything when they are cut off.
+// The replica goes on replicating while no manager can reach it. It is excluded from the topology, so the two can't acknowledge anything when they are cut off.
 func (p *partitioned) unheardReplica() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator, client := p.hostExcept(active, replica), p.connect(active)

@@ -157,7 +157,7 @@ func (c *busy) awaitAllBack() {
 	}, 4*timeout, 5*time.Second)
 }
 
-// probe starts five writes a second, whatever becomes of the earlier ones. The returned function stops them, and describes their failures.
+// probe starts five writes a second, without waiting for the earlier ones. The returned function stops them, and describes their failures.
 func (c *busy) probe(level gocb.DurabilityLevel) (stop func() string) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var (

@@ -14,8 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a large cluster. That must cost one
-// vbucket its stream, not all others theirs.
+// Engines send the map of the whole cluster with every NOT_MY_VBUCKET: megabytes in a large cluster. Only that vbucket may lose its stream.
 func TestARefusalWithALargeMapIsAnOrdinaryError(t *testing.T) {
 	p := newPair(t, healthy, dcp.Limits{})
 	require.NoError(t, p.apply(1))
@@ -53,8 +52,8 @@ func TestAMissingPrivilegeIsReportedByItsName(t *testing.T) {
 	}
 }
 
-// If connections are closed as soon as they are open, that need not be somebody using their name: a restarting node
-// does it too. The engine knows who has the name.
+// If connections are closed as soon as they are open, that need not be a name conflict: a restarting node
+// does it too. The engine knows which connection has the name.
 func TestUncontestedConnectionsReconnectAtOnce(t *testing.T) {
 	long.Only(t)
 	p := newPair(t, healthy, dcp.Limits{})

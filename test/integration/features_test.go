@@ -19,7 +19,7 @@ import (
 // handshakes watches what is negotiated with a node, and can refuse Snappy.
 type handshakes struct {
 	refuse bool          // Snappy
-	hold   chan struct{} // DCP_OPEN is answered when it is closed; nil: at once
+	hold   chan struct{} // DCP_OPEN is answered once this is closed, or at once if it is nil
 
 	mu    sync.Mutex
 	asked [][]mcbp.Feature // by each DCP connection
@@ -138,7 +138,7 @@ func TestTwoEndsThatAgreedOnDifferentFeaturesAreNotJoined(t *testing.T) {
 	c.refuse, c.hold = true, log.open
 	p.dialBy(consumer, c.dial)
 	p.dialBy(producer, d.dial)
-	_ = p.apply(1, 2) // may hear of the crash, or come after it
+	_ = p.apply(1, 2) // this call may fail with the crash, or start after it
 	p.eventually("the crash is published", func() bool { return len(p.crashes()) > 0 })
 	var mismatch *dcp.FeatureMismatch
 	require.ErrorAs(t, p.crashes()[0].Reason, &mismatch)

@@ -32,7 +32,7 @@ var (
 	everyVerb = []string{"%v", "%+v", "%#v", "%s", "%q", "%d", "%x", "%X", "%t", "%f", "%c", "%U"}
 )
 
-// told is everything that fmt, slog handlers and an encoder make of a value, wherever it is placed.
+// told returns every rendering of a value by fmt, slog handlers and an encoder, also when it is nested.
 func told(value any, verbs []string) string {
 	var out bytes.Buffer
 	debug := &slog.HandlerOptions{Level: slog.LevelDebug}

@@ -105,7 +105,7 @@ func TestAMalformedFrameCrashesOneConnection(t *testing.T) {
 			var crash *dcp.CrashError
 			require.ErrorAs(t, err, &crash)
 			var malformed *dcp.MalformedFrame
-			if errors.As(err, &malformed) { // the consumer's process crashes with what the machine refuses
+			if errors.As(err, &malformed) { // the consumer's process crashes with the machine's error
 				assert.Equal(t, v.role.String(), malformed.Role)
 				assert.Equal(t, dcp.RoleConsumer, crash.Role)
 			} else {

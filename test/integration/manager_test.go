@@ -85,7 +85,7 @@ func silentPeer(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// Peers that accept connections and stay silent only hold up those who wait for them.
+// Peers that accept connections and stay silent only hold up the calls that wait for them.
 func TestHangingPeersBlockNeitherStatusNorOtherReplications(t *testing.T) {
 	const peers = 8
 	hung := map[string]string{}

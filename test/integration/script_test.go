@@ -161,7 +161,7 @@ func TestAConsumerThatStopsReadingIsDetected(t *testing.T) {
 	p.requireReplicated(10)
 }
 
-// Delays and harmless repetitions are nobody's error.
+// Delays and harmless duplicates cause no errors.
 func TestASlowOrUnusualPeerIsTolerated(t *testing.T) {
 	long.Only(t)
 	for name, r := range map[string]fault.Rule{

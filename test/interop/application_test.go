@@ -45,15 +45,14 @@ const (
 	appTimeout = 2500 * time.Millisecond
 	// outlastsTest is an expiry that doesn't come.
 	outlastsTest = 24 * time.Hour
-	// majority leaves a write in memory only, so a crash takes it from the active.
+	// majority leaves a write in memory only, so a crash loses it on the active.
 	majority = gocb.DurabilityLevelMajority
 )
 
 func orderKey(i int) string   { return fmt.Sprint("order-", i) }
 func sessionKey(i int) string { return fmt.Sprint("session-", i) }
 
-// startApplication returns once every document has been written. Half of the changes to sessions go through privileged, whose login nothing keeps
-// out of an engine before its admission.
+// startApplication returns once every document has been written. Half of the changes to sessions go through privileged, whose login can use an engine even before its admission.
 func (s *site) startApplication(documents, privileged *gocb.Collection, keys int) *application {
 	a := &application{site: s, documents: documents, keys: keys, history: newHistory(), errors: map[string]int{}}
 	a.eachKey(func(i int) bool {
@@ -202,7 +201,7 @@ func (a *application) resultOf(err error) result {
 	return succeeded
 }
 
-// outageErrors are those that every application must expect. It would take others, such as a refused login, for a mistake of its own.
+// outageErrors are those that every application must expect. It would treat others, such as a refused login, as its own fault.
 var outageErrors = []error{
 	gocb.ErrTimeout, gocb.ErrRequestCanceled, gocb.ErrDurabilityAmbiguous, gocb.ErrDurabilityImpossible, gocb.ErrCircuitBreakerOpen,
 	io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, syscall.ECONNRESET, syscall.EPIPE, // a request was in flight when its engine died

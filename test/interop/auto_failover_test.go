@@ -66,7 +66,7 @@ func BenchmarkAutomaticFailover(b *testing.B) {
 	}
 }
 
-// healingSite has nodes and agents as processes, and a manager in this one. The last node is the one in trouble.
+// healingSite has nodes and agents as processes, and a manager in this one. The last node gets the fault.
 type healingSite struct {
 	serviceProbe
 	cluster *rebalance.Cluster

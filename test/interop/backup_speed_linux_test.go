@@ -31,7 +31,7 @@ const (
 	speedTimeout  = 30 * time.Minute
 )
 
-// TestBackupSpeed logs what a backup and a restore cost at two sizes, beside a reader that discards the same streams and a writer of plain SETs.
+// TestBackupSpeed logs what a backup and a restore cost at two sizes, compared with a reader that discards the same streams and a writer of plain SETs.
 // Those two run in the test's process, and like a restore, the writer waits for replicas and disks.
 func TestBackupSpeed(t *testing.T) {
 	s := newBackupSite(t, 2)

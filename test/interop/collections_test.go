@@ -121,7 +121,7 @@ func TestCollectionsChangeWhileVBucketsMove(t *testing.T) {
 
 // collectionWatch is a DCP stream of one collection, as text.
 type collectionWatch struct {
-	gocbcore.StreamObserver // for what must not come
+	gocbcore.StreamObserver // for events that must not arrive
 	seen                    chan string
 }
 

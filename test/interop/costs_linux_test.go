@@ -110,7 +110,7 @@ func takeTurn(b *testing.B, program, name string, run func(*turn) map[string]flo
 		require.NoError(b, os.MkdirAll(t.kept, 0o700))
 	}
 	t.api = control.NewSocketClient(t.path("c.sock"))
-	defer func() { // so that this cluster takes nothing from the next
+	defer func() { // so that this cluster doesn't slow down the next
 		t.api.Close()
 		for _, p := range slices.Concat(t.managers, t.nodes) {
 			p.kill()
@@ -274,7 +274,7 @@ func (t *turn) engineTraffic(node int, buckets ...string) (requests, bytes int) 
 
 func (t *turn) fullMoves() map[string]float64 {
 	const size, megabytesEach = 4096, 19
-	vbuckets := max(3, *costsMegabytes*3/2/megabytesEach) // the node has a copy of two in three
+	vbuckets := max(3, *costsMegabytes*3/2/megabytesEach) // the node has a copy of two thirds of the vbuckets
 	t.prepareSwap(vbuckets, vbuckets*megabytesEach*1e6/size, size)
 	report, used := t.swap()
 	return perUnit(report, used, "s/GB", float64(len(newCopies(report)))*megabytesEach/1000)

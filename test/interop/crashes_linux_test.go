@@ -20,7 +20,7 @@ var (
 	appReplicas = flag.Int("app.replicas", 1, "their replicas, 1 or 2")
 )
 
-// An engine is killed with a lagging disk, and restarts. Nobody gives a command.
+// An engine is killed with a lagging disk, and restarts. No operator intervenes.
 func TestAnApplicationLosesNothingInSingleCrashes(t *testing.T) {
 	underApplication(t, *kills, func(c *crashing, _, node int) { c.crashAndRestart(node) })
 }
@@ -47,7 +47,7 @@ func startCrashing(t *testing.T) *crashing {
 	return c
 }
 
-// underApplication makes one fault in each round, and waits until the cluster has recovered.
+// underApplication injects one fault in each round, and waits until the cluster has recovered.
 func underApplication(t *testing.T, rounds int, fault func(c *crashing, round, node int)) {
 	c := startCrashing(t)
 	defer c.app.judge() // also after a conflict

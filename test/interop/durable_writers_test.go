@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// durableWork is what the durable writers have written. A document whose last write has an unknown outcome is not
+// durableWork records the writes of the durable writers. A document whose last write has an unknown outcome is not
 // written again.
 type durableWork struct {
 	collection *gocb.Collection

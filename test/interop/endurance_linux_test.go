@@ -25,8 +25,7 @@ var endure = flag.Duration("endure", 0, "how long TestResourcesLevelOff runs, su
 
 const mebibyte = 1 << 20
 
-// margins say by how much the median of a run's last third may exceed that of its middle third: by a share of it, plus a fixed amount. Whatever
-// grows steadily from nothing exceeds it by two thirds. Sizes have wider margins, because they rise and fall with garbage collections and compactions.
+// margins say by how much the median of a run's last third may exceed that of its middle third: by a share of it, plus a fixed amount. A resource that grows linearly from zero exceeds it by two thirds. Sizes have wider margins, because they rise and fall with garbage collections and compactions.
 var margins = map[string]struct{ share, fixed float64 }{
 	"heap-MiB": {0.15, 2}, "rss-MiB": {0.15, 4}, "goroutines": {0.05, 5}, "descriptors": {0.05, 3}, "files": {0.1, 2}, "MiB": {0.25, 1},
 }
@@ -70,7 +69,7 @@ func TestResourcesLevelOff(t *testing.T) {
 	}
 }
 
-// usage returns what is in use now. The names are an owner, a slash, and a key of [margins]. Agents are added up, and so are engines.
+// usage returns the current resource usage. The names are an owner, a slash, and a key of [margins]. Agents are added up, and so are engines.
 func (c *crashing) usage() map[string]float64 {
 	usage := map[string]float64{}
 	c.addMetrics(usage, "manager", hostAddress(0)+":"+c.control)
@@ -101,7 +100,7 @@ func (c *crashing) addMetrics(usage map[string]float64, owner, addr string) {
 		require.NoError(c.t, err, "%s at %s: %s", name, addr, response.Status)
 		return value
 	}
-	usage[owner+"/heap-MiB"] += metric("go_memstats_next_gc_bytes") / 2 / mebibyte // about what the last garbage collection has left
+	usage[owner+"/heap-MiB"] += metric("go_memstats_next_gc_bytes") / 2 / mebibyte // roughly the live heap after the last garbage collection
 	usage[owner+"/rss-MiB"] += metric("process_resident_memory_bytes") / mebibyte
 	usage[owner+"/goroutines"] += metric("go_goroutines")
 	usage[owner+"/descriptors"] += metric("process_open_fds")

@@ -308,7 +308,7 @@ func (s *site) arrived(client *kv.Client, vb uint16) {
 	})
 }
 
-// A live node is failed over while clients write to it, dies, and comes back. What it committed last had reached the others, so it can be
+// A live node is failed over while clients write to it, dies, and comes back. Its last commits had reached the others, so it can be
 // added back as it is.
 func TestALiveNodeIsFailedOverAndAddedBack(t *testing.T) {
 	s := newSite(t)

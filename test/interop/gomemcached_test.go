@@ -379,11 +379,11 @@ func (u *uprConsumer) answered(n *uprNode, e *memcached.UprEvent) {
 		u.rollback(e.VBucket, binary.BigEndian.Uint64(e.Value))
 		u.done(n, endedStream{vb: e.VBucket})
 	default:
-		u.failf("vb %d: status %v", e.VBucket, e.Status) // a feed does not tell of refusals: it ends
+		u.failf("vb %d: status %v", e.VBucket, e.Status) // a feed ends instead of reporting a refusal
 	}
 }
 
-// done has a stream of a live feed reopened.
+// done reopens a stream of a live feed.
 func (u *uprConsumer) done(n *uprNode, e endedStream) {
 	u.feedsMu.Lock()
 	defer u.feedsMu.Unlock()

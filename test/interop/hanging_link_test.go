@@ -9,8 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// While a replica's link hangs, another node is failed over. The complete copies become active without waiting for the replica. Only what the
-// replica's node serves itself has to wait, and is complete once the link is back.
+// While a replica's link hangs, another node is failed over. The complete copies become active without waiting for the replica. Only requests for the actives on the replica's node have to wait, and they complete once the link is back.
 func TestAFailoverDoesNotWaitForALinkThatHangs(t *testing.T) {
 	s, nodes := newExposedSite(t, 2)
 	work := s.startVBucketWriters(gocb.DurabilityLevelMajority)

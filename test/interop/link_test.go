@@ -16,7 +16,7 @@ import (
 )
 
 // link is the network in front of a node. It can hang: connections stay open, and new ones are accepted, but nothing passes any more. That
-// concerns managers only. Clients take another way, so they may go on writing to a node that its manager has lost.
+// concerns managers only. Clients use another route, so they may go on writing to a node that its manager has lost.
 type link struct {
 	t        testing.TB
 	addr, to string
@@ -77,7 +77,7 @@ func (l *link) accept() {
 	})
 }
 
-// refuse lets nobody in: the node has ended.
+// refuse rejects all connections, as if the node had exited.
 func (l *link) refuse() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -99,7 +99,7 @@ func (l *link) setLatency(d time.Duration) {
 	l.latency = d
 }
 
-// release lets pass what has been held back, too.
+// release ends the hang, and also delivers the data that was held back.
 func (l *link) release() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -170,7 +170,7 @@ func (l *link) wait() {
 	realtime.Latency(latency)
 }
 
-// copy passes on what one end sends, and closes both when it ends.
+// copy forwards data from one end, and closes both at the end of input.
 func (l *link) copy(to io.WriteCloser, from net.Conn, client bool) {
 	defer func() { _, _ = to.Close(), from.Close() }()
 	chunk := make([]byte, 64<<10)

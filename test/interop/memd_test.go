@@ -58,7 +58,7 @@ func packet(r *rand.Rand) (*mcbp.Packet, *memd.Packet) {
 		Magic: memd.CmdMagicReq, Command: memd.CmdCode(ours.Opcode), Datatype: uint8(ours.Datatype),
 		Opaque: ours.Opaque.Uint32(), Cas: ours.CAS, Extras: ours.Extras, Key: ours.Key, Value: ours.Value,
 	}
-	if r.IntN(8) == 0 { // beyond what one byte of key length can say
+	if r.IntN(8) == 0 { // too long for a one-byte key length
 		ours.Key = bytes.Repeat([]byte{'k'}, 256+r.IntN(65535-256))
 		theirs.Key = ours.Key
 	}
@@ -271,7 +271,7 @@ func TestCollectionIDs(t *testing.T) {
 		require.Equal(t, id, got)
 		requireBytes(t, key, rest)
 	}
-	// What one refuses the other refuses too, except for encodings that are longer than necessary: memd accepts many
+	// Both codecs refuse the same input, except for encodings that are longer than necessary: memd accepts many
 	// encodings of a key, we accept one.
 	for range packets {
 		b := bytesOf(r, 7)

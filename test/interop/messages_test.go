@@ -45,7 +45,7 @@ func throughMemd(t *testing.T, m message) *memd.Packet {
 	return read
 }
 
-// memd's readers understand our messages as we mean them.
+// memd's readers decode our messages to the intended fields.
 func TestMessages(t *testing.T) {
 	r := random(t)
 	for range packets / 10 {
@@ -244,7 +244,7 @@ func numbers(all ...any) []byte {
 	return b
 }
 
-// Both have the same numbers for everything in the protocol.
+// Both codecs use the same protocol constants.
 func TestNumbers(t *testing.T) {
 	for ours, theirs := range map[mcbp.Opcode]memd.CmdCode{
 		mcbp.OpGet: memd.CmdGet, mcbp.OpSet: memd.CmdSet, mcbp.OpAdd: memd.CmdAdd, mcbp.OpReplace: memd.CmdReplace,

@@ -272,7 +272,7 @@ func (s *movingSite) work(perSecond int) (stop func() (read, write float64)) {
 			defer ticks.Stop()
 			for ; ctx.Err() == nil; <-ticks.C {
 				key, began := fmt.Sprint(run, "-", c, "-", len(written[c])), time.Now()
-				if _, err := s.data.Set(s.t.Context(), key, kv.Item{Value: []byte(key)}); err == nil { // a failed write promises nothing
+				if _, err := s.data.Set(s.t.Context(), key, kv.Item{Value: []byte(key)}); err == nil { // a failed write gives no guarantee
 					written[c] = append(written[c], key)
 				}
 				writes[c], began = max(writes[c], time.Since(began)), time.Now()

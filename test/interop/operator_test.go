@@ -12,22 +12,21 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// operator does what the manager advises, word for word, and knows nothing else about it. When a command is refused, the next one is
-// tried. Only when none is left does the operator mend a node: the one first that has been in trouble for longest, which has missed most. What
-// gives up data comes last.
+// operator follows the manager's advice literally, and has no other knowledge of the cluster. When a command is refused, the next one is
+// tried. Only when none is left does the operator repair a node, starting with the one that has been down longest and so has missed most. Commands that discard data come last.
 type operator struct {
 	site  *site
 	nodes []*exposed
-	// left are the troubles that have not been ended.
+	// left are the faults that are still active.
 	left []struck
 	// tried are commands that would do nothing more, because nothing has changed since.
 	tried map[string]bool
-	// told are commands from the text of the last refusal, and refused is what they are to make possible.
+	// told are the commands that the last refusal suggested, and refused is the command that they should unblock.
 	told    []string
 	refused string
-	// warned is what the manager has said about changes that vbuckets may lack.
+	// warned holds the manager's warnings about changes that vbuckets may lack.
 	warned [vbuckets][]warning
-	// did is what was done, in order.
+	// did lists the actions taken, in order.
 	did []string
 }
 
@@ -125,13 +124,13 @@ func (o *operator) obey(command string) {
 	}
 }
 
-// changed forgets what was refused.
+// changed forgets which commands were refused.
 func (o *operator) changed() {
 	clear(o.tried)
 	o.told, o.refused = nil, ""
 }
 
-// mend ends a node's trouble.
+// mend ends a node's fault.
 func (o *operator) mend(node string) {
 	for i, is := range o.left {
 		if is.node.name == node {
@@ -342,7 +341,7 @@ func (o *operator) listen(text string) {
 			}
 			first, err := strconv.Atoi(from)
 			if err != nil {
-				continue // it is "…": there are more, which nobody can know
+				continue // the list is truncated with "…", so the rest is unknown
 			}
 			last, err := strconv.Atoi(to)
 			require.NoError(o.site.t, err)

@@ -50,7 +50,7 @@ func BenchmarkOutages(b *testing.B) {
 	}
 }
 
-// outageSite has three nodes as processes, and a manager in this one. The last node is the one in trouble.
+// outageSite has three nodes as processes, and a manager in this one. The last node gets the fault.
 type outageSite struct {
 	*site
 	cluster *rebalance.Cluster
@@ -62,7 +62,7 @@ func newOutageSite(b *testing.B) *outageSite {
 	s.build()
 	config := rebalance.Config{
 		Credentials: kv.Credentials{User: user, Password: password},
-		Throttle:    rebalance.Throttle{MovesPerNode: 1}, // so that most is still to be done when the trouble begins
+		Throttle:    rebalance.Throttle{MovesPerNode: 1}, // so that most of the work remains when the fault begins
 	}
 	for i := range 3 {
 		name, addr := fmt.Sprintf("n%d", i), freeAddress(b)
@@ -201,7 +201,7 @@ func (s *outageSite) mend(o outage) time.Duration {
 	return took
 }
 
-// write writes to a vbucket if the node in trouble has its active.
+// write writes to a vbucket if the faulty node has its active.
 func (s *outageSite) write(vb uint16) error {
 	m, err := s.cluster.Map(s.t.Context(), bucketName)
 	if err != nil || m[vb].Active() != s.victim.name {

@@ -182,7 +182,7 @@ func (s *site) node(name, addr string) *process {
 	return s.process(&process{name: name, command: prepared.Command, ready: prepared.Ready, env: env, slowLink: slowLink})
 }
 
-// embedded returns a node of ours.
+// embedded returns an embedded node.
 func (s *site) embedded(name, addr string) *process {
 	s.t.Helper()
 	return s.shearpin(name, "kvnode", "--listen", addr, "--name", name, "--data", s.path(name), "--user", user)
@@ -359,7 +359,7 @@ const (
 	firstThree = "n0,n1,n2"
 )
 
-// killed moves vbuckets back and forth, has something killed meanwhile, and checks that the cluster is intact
+// killed moves vbuckets back and forth, kills a process meanwhile, and checks that the cluster is intact
 // afterwards.
 func (s *site) killed(t *testing.T, kill func(round int)) {
 	t.Helper()
@@ -404,7 +404,7 @@ func TestANodeIsKilled(t *testing.T) {
 	s.killed(t, func(int) {
 		n := s.nodes[s.dice.IntN(len(s.nodes))]
 		n.kill()
-		if s.dice.IntN(2) == 0 { // else at once, before anybody has missed it
+		if s.dice.IntN(2) == 0 { // otherwise at once, before its absence is noticed
 			realtime.Hold(time.Duration(s.dice.Int64N(int64(3 * time.Second))))
 		}
 		n.start()

@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/test/needs"
 )
 
-// One node is lost and comes back in several ways, beside a large and an empty bucket. The large one
+// One node is lost and comes back in several ways, with a large and an empty bucket. The large one
 // takes about 12 s to rebuild at any -disk.rate, such as 500000. test/failovers has the same stories
 // on embedded nodes.
 func TestReplicasComeBackWithTheLeastWork(t *testing.T) {

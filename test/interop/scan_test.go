@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Engines scan what is on disk, so that a scan may miss what was just written. It finds everything if it is told what it has to include.
+// Engines scan what is on disk, so that a scan may miss what was just written. It finds everything if it is given the mutations that it must include.
 func TestAScanFindsWhatItHasToInclude(t *testing.T) {
 	s := newSite(t)
 	s.idle()

@@ -34,7 +34,7 @@ type slowness struct {
 	loss               float64
 }
 
-// slowness returns what the flags say, until [site.setSlowness] is called.
+// slowness returns the values of the flags, until [site.setSlowness] is called.
 func (s *site) slowness() slowness {
 	return *cmp.Or(s.slow.Load(), &slowness{*diskRate, *linkRate, *linkDelay, *linkLoss})
 }
@@ -118,7 +118,7 @@ func (w *wire) before(conn net.Conn) io.WriteCloser {
 		defer conn.Close()
 		for write := range c.inFlight {
 			realtime.Latency(time.Until(write.arrives))
-			_, _ = conn.Write(write.data) // whoever reads from the connection notices a failure
+			_, _ = conn.Write(write.data) // the connection's reader notices a failure
 		}
 	})
 	return c

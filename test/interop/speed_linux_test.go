@@ -27,8 +27,7 @@ const (
 )
 
 // BenchmarkNodeBesideEngine measures the embedded node, as a process with a disk. If -engine names a real engine, gocb
-// uses them in turns. It then reports what the node does for each operation of the engine, and the CPU that it takes for
-// one: 2 means twice as many operations, or twice the CPU.
+// uses them in turns. It then reports the node's throughput and CPU per operation relative to the engine: 2 means twice as many operations, or twice the CPU.
 func BenchmarkNodeBesideEngine(b *testing.B) {
 	s := &site{t: b, dir: b.TempDir()}
 	s.build()

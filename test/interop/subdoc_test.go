@@ -134,7 +134,7 @@ func TestTheSDKRunsSubdocLookupsOnReplicas(t *testing.T) {
 	assert.Equal(t, map[bool]int{false: 1, true: 1}, replicas)
 }
 
-// Transactions keep what they have not committed in extended attributes, also of documents that do not exist yet.
+// Transactions keep uncommitted changes in extended attributes, also of documents that do not exist yet.
 func TestTheSDKRunsTransactions(t *testing.T) {
 	w := newWorld(t)
 	c := w.sdk()

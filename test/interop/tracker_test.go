@@ -10,12 +10,12 @@ import (
 )
 
 // tracker is the state that a DCP consumer has to keep, whichever client it uses: for each vbucket its failover log,
-// its position, and every version seen. It records everything that a producer must never do.
+// its position, and every version seen. It records all protocol violations of the producer.
 type tracker struct {
 	mu    sync.Mutex
 	vbs   [vbuckets]tracked
 	wrong []string
-	// news has room for one signal that something was seen.
+	// news is signalled when a message arrives. Its capacity is 1.
 	news chan struct{}
 }
 
@@ -24,7 +24,7 @@ type tracked struct {
 	high               uint64
 	snapStart, snapEnd uint64
 	seen               []seenVersion
-	// whole are the seqnos up to which everything was there. Within a snapshot, the older versions that it leaves out
+	// whole are the seqnos up to which the data was complete. Within a snapshot, the older versions that it leaves out
 	// count as missing until it is complete.
 	whole []uint64
 	// streams counts the streams that were opened, rollbacks those that began with one.
@@ -139,7 +139,7 @@ func (k *tracker) goOn(vb uint16, seqno uint64) {
 	}
 }
 
-// failf records something that must not happen.
+// failf records a protocol violation.
 func (k *tracker) failf(format string, args ...any) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -159,7 +159,7 @@ func (v *tracked) newest() versions {
 	return all
 }
 
-// differing returns the first vbucket for which the tracker differs from the truth, or -1. A consumer that has to roll
+// differing returns the first vbucket for which the tracker differs from the actives, or -1. A consumer that has to roll
 // back has too much until it has done so.
 func (k *tracker) differing(truth []versions) int {
 	k.mu.Lock()
@@ -172,7 +172,7 @@ func (k *tracker) differing(truth []versions) int {
 	return -1
 }
 
-// tell wakes whoever waits, to look again.
+// tell wakes the waiter, so that it checks again.
 func (k *tracker) tell() {
 	select {
 	case k.news <- struct{}{}:

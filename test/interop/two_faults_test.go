@@ -40,7 +40,7 @@ type exposed struct {
 	older string
 }
 
-// trouble is what happens to a node. It lasts until an operator ends it, unless end is nil.
+// trouble is a fault of a node. It lasts until an operator ends it, unless end is nil.
 type trouble struct {
 	name string
 	// prepare is called some writes before begin.
@@ -85,7 +85,7 @@ func (n *exposed) direct() kv.Endpoint {
 	return kv.Endpoint{Node: n.name, Addr: n.engine, Credentials: kv.Credentials{User: user, Password: password}}
 }
 
-// stopDisk keeps in memory what is written from now on, until the process ends.
+// stopDisk stops persistence until the process ends, so that new writes stay in memory.
 func (n *exposed) stopDisk() {
 	t := n.site.t
 	t.Helper()
@@ -172,7 +172,7 @@ type struck struct {
 	by   trouble
 }
 
-// outcome is what became of the writes.
+// outcome says which writes have survived.
 type outcome struct {
 	acked    int64
 	lost     map[uint16]lostWrites
@@ -182,7 +182,7 @@ type outcome struct {
 	struck []time.Time
 }
 
-// strike has several things happen to nodes, one after the other under writes, and then does what status advises.
+// strike injects a series of faults into nodes under writes, and then follows the advice of status.
 func (s *site) strike(nodes []*exposed, what ...struck) *outcome {
 	s.t.Helper()
 	work := s.startVBucketWriters(gocb.DurabilityLevel(*pairsLevel))
@@ -249,7 +249,7 @@ func (s *site) requireOneActive(nodes []*exposed) {
 	})
 }
 
-// unnamed are the vbuckets that lost writes nobody had been warned of before clients were let in again.
+// unnamed returns the vbuckets that lost writes without a warning before clients were admitted again.
 func (o *outcome) unnamed() (vbs []uint16) {
 	for vb, lost := range o.lost {
 		if !slices.ContainsFunc(o.operator.warned[vb], func(w warning) bool {
@@ -288,7 +288,7 @@ func (o *outcome) String() string {
 		o.acked, writes, len(o.lost), len(o.unnamed()), unnamed, len(o.unserved), o.unserved, strings.Join(o.operator.did, "; "))
 }
 
-// require fails the test for what was lost without a word, and for vbuckets that advice has left without an active.
+// require fails the test for writes that were lost without a warning, and for vbuckets that advice has left without an active.
 func (o *outcome) require(t *testing.T) {
 	t.Helper()
 	assert.Empty(t, o.unnamed(), "acknowledged durable writes are lost, and nobody was told before")
@@ -319,7 +319,7 @@ func TestTwoFaultsInARow(t *testing.T) {
 	}
 }
 
-// One of two copies is frozen, and the other is killed and comes back with less. Then only the frozen one has everything.
+// One of two copies is frozen, and the other is killed and comes back with less data. Then only the frozen one has everything.
 func TestTheOnlyReachableCopyHasLostWrites(t *testing.T) {
 	restarted := trouble{"restart", killed.prepare, func(n *exposed) { n.die(); n.live() }, nil}
 	s, nodes := newExposedSite(t, 1)

@@ -27,7 +27,7 @@ type vbucketWriters struct {
 // written is a document whose value was 1, 2, 3 and so on. After a write whose outcome is unknown, the next document takes over.
 type written struct {
 	key string
-	// cas is that of the last acknowledged value. Nothing is written over an older one: that would hide that it was lost.
+	// cas is that of the last acknowledged value. Documents are never overwritten, because that would hide a loss.
 	cas gocb.Cas
 	// acked are the times at which its values were acknowledged.
 	acked []time.Time

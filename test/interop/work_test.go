@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// client is what a test's writers and readers need from another project's client. An error ends the test: the client
+// client is the part of a third-party client that a test's writers and readers use. An error ends the test: the client
 // itself has already retried whatever it could.
 type client interface {
 	set(key, value string) error
@@ -28,7 +28,7 @@ const (
 	enoughDurable = 40
 )
 
-// work is what writers have done and had acknowledged.
+// work records the acknowledged writes.
 type work struct {
 	w      *world
 	enough int

@@ -119,7 +119,7 @@ type version struct {
 // versions are the newest versions of all keys in one vbucket.
 type versions map[string]version
 
-// truth returns what the actives have: the newest version of every key, by vbucket. It is read over DCP, with our own
+// truth returns the newest version of every key on the actives, by vbucket. It is read over DCP, with our own
 // codec.
 func (w *world) truth() []versions {
 	w.t.Helper()

@@ -114,7 +114,7 @@ func TestReplicationContinuesWithoutAManager(t *testing.T) {
 	assert.Equal(t, before, incarnations(w.Ctx, t, next))
 }
 
-// Nodes get agents one by one, get others, and lose them, while a client writes. Nothing that was written is lost, and no two replicate
+// Nodes get agents one by one, get others, and lose them, while a client writes. No write is lost, and no two agents replicate
 // into the same node.
 func TestNodesMoveToAgentsAndBack(t *testing.T) {
 	long.Only(t)
@@ -191,7 +191,7 @@ func TestAManagerStopsWhenItsAgentsFollowAnother(t *testing.T) {
 	w.RequireDocuments(written)
 }
 
-// Somebody replaces the store with an old copy. Agents refuse its manager until an operator sets Supersede.
+// The store is replaced with an old copy. Agents refuse its manager until an operator sets Supersede.
 func TestAManagerOnAnOldCopyOfTheStoreOnlyLeadsWithSupersede(t *testing.T) {
 	long.Only(t)
 	a := clustertest.Agents{}

@@ -30,7 +30,7 @@ type Network struct {
 	// closed are the addresses that a dialer cannot reach, by dialer; stalled those with a stalled connection.
 	closed  map[[2]string]bool
 	stalled map[[2]string]bool
-	// slow are the ways on which the dialer receives slowly, and slowOut those on which it sends slowly.
+	// slow are the routes on which the dialer receives slowly, and slowOut those on which it sends slowly.
 	slow, slowOut map[[2]string]bool
 }
 
@@ -169,7 +169,7 @@ func (n *Network) Slow(who, addr string, slow bool) {
 	}
 }
 
-// SlowSending is like [Network.Slow], for what who sends to addr.
+// SlowSending is like [Network.Slow], for the data that the dialer named who sends to addr.
 func (n *Network) SlowSending(who, addr string, slow bool) {
 	n.mu.Lock()
 	n.slowOut[[2]string{who, addr}] = slow

@@ -68,7 +68,7 @@ func TestAnEngineOfAnotherClusterIsRefusedWithThatClustersName(t *testing.T) {
 	require.NoError(t, first.AddNode(t.Context(), other("n2")))
 }
 
-// A store of a manager that knew no identities may have one engine under two names. The janitor would make each vbucket active and replica in turn.
+// A store from before engines had identities may list one engine under two names. The janitor would make each vbucket active and replica in turn.
 func TestAnEngineWithTwoNamesIsLeftAloneUntilOneIsRemoved(t *testing.T) {
 	one := clustertest.StartEngine(t)
 	other, err := kvnode.Start(kvnode.Options{Name: "other"})
@@ -83,7 +83,7 @@ func TestAnEngineWithTwoNamesIsLeftAloneUntilOneIsRemoved(t *testing.T) {
 	require.NoError(t, before.Close(t.Context()))
 	other.Kill() // or Open would refuse its new address
 
-	// n2 is where n1 is from now on, as if it had been added so.
+	// From now on n2 has n1's address, as if it had been added with it.
 	cluster := clustertest.Open(t, rebalance.Config{Store: kept, Nodes: []rebalance.Node{one("n1"), viaLocalhost(one("n2"))}})
 	report, err := cluster.Janitor(t.Context())
 	require.NoError(t, err)

@@ -78,7 +78,7 @@ func TestASystemPortMustLeadToTheEngineOfItsNode(t *testing.T) {
 		edit := func(port int) error { return w.Cluster.EditNode(w.Ctx, "n1", rebalance.NodeEdit{SystemPort: &port}) }
 		n1 := w.Cluster.Nodes()[1]
 		var another *rebalance.AnotherEngineError
-		for _, other := range []string{"n0", "n3"} { // a member and a stranger
+		for _, other := range []string{"n0", "n3"} { // a member and a non-member
 			port := portNumber(w.Node(other).Addr)
 			require.ErrorAs(t, edit(port), &another)
 			assert.Equal(t, "its system port "+strconv.Itoa(port)+" leads to a different KV engine", another.Why)

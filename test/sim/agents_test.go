@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// startAgent starts the agent beside a node, again at the same address.
+// startAgent starts a node's agent, again at the same address.
 func (w *world) startAgent(n *simNode) {
 	n.agentAddr, n.metrics = n.name+":11299", prometheus.NewRegistry()
 	agent, err := rebalance.OpenAgent(context.Background(), rebalance.AgentConfig{
@@ -53,7 +53,7 @@ func (w *world) waysOfAgent(n *simNode) [][2]string {
 	return ways
 }
 
-// waysTo are those over which a node is commanded, and its data leaves.
+// waysTo returns the routes that carry a node's commands and its outgoing data.
 func (w *world) waysTo(n *simNode) [][2]string {
 	if n.agent == nil {
 		return [][2]string{{w.manager(), n.addr()}}
@@ -81,7 +81,7 @@ func TestSimulationsWithAgents(t *testing.T) {
 	}
 }
 
-// metric adds up the figures of a metric over all agents, and says how many there are.
+// metric adds up the values of a metric over all agents, and says how many there are.
 func (w *world) metric(name string) (sum float64, count int) {
 	for _, n := range w.nodes {
 		families, err := n.metrics.Gather()
@@ -111,7 +111,7 @@ func (w *world) restarts() int {
 	return int(restarts)
 }
 
-// Nobody commands the agents for a long time. Replication goes on all the same, and what breaks comes back.
+// The agents have no manager for a long time. Replication continues anyway, and broken streams are restored.
 func TestReplicationGoesOnWithoutAManager(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, true)

@@ -64,7 +64,7 @@ func simulate(t *testing.T, seed uint64, agents bool) {
 	})
 }
 
-// happen does one random thing, and reports whether that was to start a rebalance.
+// happen performs one random action, and reports whether it started a rebalance.
 func (w *world) happen() (moves bool) {
 	n := w.nodes[w.dice.IntN(len(w.nodes))]
 	long := w.pause(3 * time.Minute)

@@ -66,7 +66,7 @@ type world struct {
 	// run is the latest rebalance.
 	run *rebalance.Run
 
-	faults sync.WaitGroup // those not undone yet
+	faults sync.WaitGroup // the faults that are still active
 	// looking means that the observer is reading a node.
 	looking atomic.Bool
 	ledgers []*ledger
@@ -194,7 +194,7 @@ func (w *world) close() {
 	require.NoError(w.t, w.cluster.Close(ctx), "the manager does not end")
 }
 
-// client connects somebody to a node.
+// client opens a client connection to a node.
 func (w *world) client(ctx context.Context, who string, n *simNode) (*kv.Client, error) {
 	return kv.Connect(ctx, kv.Endpoint{Node: n.name, Addr: n.addr(), Dial: w.net.Dialer(who)}, bucket)
 }
@@ -231,7 +231,7 @@ func (w *world) look(n *simNode) {
 	}
 }
 
-// check checks what must hold at all times. It is called when nothing is moving, and lets no time pass.
+// check verifies the invariants. It is called when nothing is moving, and lets no time pass.
 func (w *world) check() {
 	w.t.Helper()
 	synctest.Wait()

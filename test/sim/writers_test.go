@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// ledger is what a writer knows about its documents, by key. If nodes are failed over, a write only counts as
+// ledger holds the expected state of a writer's documents, by key. If nodes are failed over, a write only counts as
 // acknowledged once the replicas have it. After a write with an unknown outcome, the document is not written again,
 // because that write could still arrive after the next.
 type ledger struct {

@@ -36,7 +36,7 @@ func open(t *testing.T, url string) *tab {
 	chromium := needs.Program(t, "chromium")
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(chromium), chromedp.DisableGPU,
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-quic", true), chromedp.Flag("no-proxy-server", true),
-		// One name leads here, as that of an attacker could. No other leads anywhere.
+		// One host name resolves to this machine, as an attacker's could. No other leads anywhere.
 		chromedp.Flag("host-resolver-rules", "MAP rebound.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"))
 	if os.Geteuid() == 0 {
 		options = append(options, chromedp.NoSandbox)
@@ -135,7 +135,7 @@ func (p *tab) look(width int64, scheme string) {
 	value[bool](p, "new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))")
 }
 
-// faintest is the lowest contrast of any text against what is behind it, as WCAG computes it.
+// faintest is the lowest contrast of any text against its background, as WCAG computes it.
 const faintest = `(() => {
 	const light = (css) => css.match(/[\d.]+/g).slice(0, 3).map((c) => (c /= 255) <= 0.04045 ? c / 12.92 : ((c + 0.055) / 1.055) ** 2.4)
 		.reduce((sum, c, i) => sum + c * [0.2126, 0.7152, 0.0722][i], 0.05);
@@ -144,7 +144,7 @@ const faintest = `(() => {
 	return Math.min(...texts.map((e) => light(getComputedStyle(e).color) / light(behind(e))).map((ratio) => Math.max(ratio, 1 / ratio)));
 })()`
 
-// readable checks the page on a desk and on a phone, in light and dark, and saves pictures if they are wanted.
+// readable checks the page at desktop and phone sizes, in light and dark, and saves pictures if they are wanted.
 func (p *tab) readable(name string) {
 	p.Helper()
 	for _, width := range []int64{360, 1280} {

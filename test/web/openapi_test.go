@@ -30,7 +30,7 @@ func (s *site) checked() *client.Client {
 	doc, err := loader.LoadFromFile("../../rebalance/client/openapi.json")
 	require.NoError(s, err)
 	require.NoError(s, doc.Validate(loader.Context))
-	for _, schema := range doc.Components.Schemas { // clients must put up with new fields, but none may be missing here
+	for _, schema := range doc.Components.Schemas { // clients must tolerate new fields, but none may be missing here
 		if schema.Value.Type.Is("object") {
 			schema.Value.WithoutAdditionalProperties()
 		}

@@ -34,7 +34,7 @@ func (s *site) page(token string) *tab {
 	return p
 }
 
-// slowly is a throttle at which the rebalance of a site outlasts any test.
+// slowly is a throttle at which a rebalance outlasts any test.
 const slowly = 2 << 10
 
 func TestThePageFollowsARebalance(t *testing.T) {
@@ -94,7 +94,7 @@ func TestThePageIsSteeredByKeyboard(t *testing.T) {
 	p.tabTo("#stop")
 	p.press(kb.Enter)
 	p.shows("#confirm", "Stop the rebalance?")
-	p.press(kb.Enter) // once too often, which must not confirm it
+	p.press(kb.Enter) // one press too many, which must not confirm it
 	p.shows("#confirm", "(hidden)")
 	assert.Equal(t, cluster.Rebalancing, s.status().State)
 	p.tabTo("#stop")
@@ -152,7 +152,7 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	assert.NotContains(t, value[string](p, `document.querySelector("#findings").textContent`), "With n1 down")
 }
 
-// All nodes are up, and in a maintenance the janitor reports nothing.
+// All nodes are up, and in a maintenance window the janitor reports nothing.
 func TestThePageShowsABrokenReplication(t *testing.T) {
 	s := newSite(t, "shop")
 	p := s.page(adminToken)
@@ -246,9 +246,9 @@ func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
 		assert.False(t, value[bool](p, fmt.Sprintf(`fetch(%q, %s).then((answer) => answer.ok, () => false)`, pause, options)), options)
 	}
 	p.do(chromedp.Click(chromedp.CSS("button")))
-	p.shows("body", "pages of other sites are not served")
+	p.shows("body", "cross-site requests are refused")
 
-	// A site whose name has come to mean this machine is of the same origin as what it asks for.
+	// After DNS rebinding, another site's requests to this machine count as same-origin.
 	_, _ = chromedp.RunResponse(p.ctx, chromedp.Navigate("http://"+strings.Replace(s.addr, "127.0.0.1", "rebound.test", 1)))
 	p.shows("body", "is not this machine")
 	assert.Equal(t, http.StatusForbidden, value[int](p, fmt.Sprintf(`fetch("/api/v1/rebalances/current/pause", %s).then((answer) => answer.status)`, withToken)))

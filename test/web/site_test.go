@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	// patience is the limit of every wait, often the pause between two looks.
+	// patience limits every wait, and often is the polling interval.
 	patience = time.Minute
 	often    = 50 * time.Millisecond
 

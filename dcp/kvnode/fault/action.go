@@ -564,7 +564,7 @@ func (a EndStream) String() string {
 	if a.Before {
 		return fmt.Sprintf("end the stream before it (%v)", a.Reason)
 	}
-	return fmt.Sprintf("end the stream behind it (%v)", a.Reason)
+	return fmt.Sprintf("end the stream after it (%v)", a.Reason)
 }
 
 func (a EndStream) check(m Match) error {

@@ -65,7 +65,7 @@ type Fault struct {
 	passed  int
 	gone    bool
 	changed chan struct{}
-	// undo is what Remove has to undo, by node.
+	// undo has the functions that revert the fault on Remove, by node.
 	undo map[string]func()
 }
 
@@ -381,7 +381,7 @@ func (e *RuleError) Error() string {
 	return fmt.Sprintf("fault: rule: %s is %v: %s", e.Field, e.Value, e.Why)
 }
 
-// check finds the first mistake in a rule.
+// check returns the first validation error of a rule.
 func (r *Rule) check() error {
 	switch {
 	case r.Do == nil:
@@ -431,7 +431,7 @@ func (m *Match) fitsConnection(c *identity) bool {
 		wild(m.Connection, c.name) && wild(m.Peer, c.peer)
 }
 
-// fitsKind checks what a table can know about a frame: direction, opcode, and whether it is an answer.
+// fitsKind checks the properties that a table is indexed by: direction, opcode, and whether it is an answer.
 func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 	switch {
 	case m.Direction != Either && m.Direction != way,

@@ -37,7 +37,7 @@ func (t *tap) table() *table {
 // maxName is the length of the longest valid name. Nodes refuse longer ones, which would only fill the records.
 const maxName = mcbp.MaxAgentNameLen
 
-// identify learns from a request who the peer is.
+// identify records the peer's identity from a request.
 func (t *tap) identify(f mcbp.Frame) {
 	if f.KeyLen() > maxName {
 		return
@@ -140,7 +140,7 @@ func (t *tap) Closed() {
 	delete(t.script.taps, t)
 }
 
-// look collects what is known about a frame.
+// look collects the context of a frame.
 func (t *tap) look(table *table, way Direction, f mcbp.Frame) *sight {
 	s := &sight{who: table.who, way: way, frame: f, vb: -1}
 	t.memory.know(s)
@@ -178,7 +178,7 @@ func (t *tap) withheld(f mcbp.Frame) bool {
 	return true
 }
 
-// identity is what is known about a connection. It is immutable and replaced as a whole.
+// identity identifies a connection. It is immutable and replaced as a whole.
 type identity struct {
 	node, bucket, name, peer string
 	role                     Role
@@ -248,7 +248,7 @@ func (d Direction) opposite() Direction { return Received + Sent - d }
 
 func (t *table) looks(way Direction, f mcbp.Frame) bool { return t.wants[way-Received][f.Opcode()] }
 
-// sight is a frame and what is known about it.
+// sight is a frame with the context that rules match against.
 type sight struct {
 	who   *identity
 	way   Direction
@@ -340,7 +340,7 @@ func aboutVBucket(f mcbp.Frame) bool {
 	return true
 }
 
-// Limits for what is remembered about one connection. When a limit is exceeded, the oldest entries or all of them are
+// Limits on the history that is kept for one connection. When a limit is exceeded, the oldest entries or all of them are
 // dropped, and rules may miss a frame.
 const (
 	maxRequests = 4096
@@ -349,7 +349,7 @@ const (
 	maxOver     = 1024
 )
 
-// memory is what must be known about earlier frames to judge the next one.
+// memory is the state from earlier frames that is needed to match the next one.
 type memory struct {
 	// filters means that there are muted requests or ended streams.
 	filters atomic.Bool

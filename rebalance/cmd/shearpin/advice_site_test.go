@@ -26,7 +26,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// troubled is a cluster whose operator does what the product advises. Nodes and manager run in this process, commands in a shell.
+// troubled is a cluster whose operator follows the product's advice. Nodes and manager run in this process, commands in a shell.
 type troubled struct {
 	faults *fault.Script
 	t      *testing.T
@@ -175,7 +175,7 @@ func (c *troubled) require(line string) {
 	require.NoError(c.t, err, printed)
 }
 
-// follow does what a text advises. The text must have the command as it is; known has each placeholder, followed by its value.
+// follow runs the commands that a text advises. The text must have the command as it is; known has each placeholder, followed by its value.
 func (c *troubled) follow(text string, way advice.Advice, known ...string) {
 	c.t.Helper()
 	require.NotEmpty(c.t, way.Command)

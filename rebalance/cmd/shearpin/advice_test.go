@@ -325,7 +325,7 @@ var stories = map[string]func(t *testing.T){
 		text = c.says("shearpin explain orders 0", "that the active lacks")
 		assert.Regexp(t, name+` +- +dead +7 `, text, "what would be given up")
 		c.follow(text, advice.Diverged(name))
-		c.require("shearpin buckets create carts --vbuckets 4; shearpin rebalance --bucket carts") // which has no such copy
+		c.require("shearpin buckets create carts --vbuckets 4; shearpin rebalance --bucket carts") // this node has no such copy
 		c.require("shearpin rebalance")
 		assert.NotContains(t, c.says("shearpin explain orders 0", "orders"), "that the active lacks")
 		c.requireDocuments()
@@ -357,7 +357,7 @@ var stories = map[string]func(t *testing.T){
 
 		promote = advice.Kept("orders", 1, "n0")
 		c.reads(c.says("shearpin explain orders 1", "The active has up to 500 changes that this copy lacks"), promote)
-		c.says(promote.Command+",2 --yes", "no kept copy of vb 2")
+		c.says(promote.Command+",2 --yes", "no diverged copy of vb 2")
 		c.require(promote.Command + " --yes")
 		c.requireDocuments()
 
@@ -534,8 +534,8 @@ var stories = map[string]func(t *testing.T){
 	"etcd is full": func(t *testing.T) { // the experiment full-etcd in the module etcd shows that the command helps
 		c := &troubled{t: t, dir: t.TempDir()}
 		c.require("shearpin init")
-		c.says(advice.EtcdFull().Command, "has no section etcd")
-		c.says(advice.EtcdUnlisted().Command, "has no section etcd") // test/hosts removes members
+		c.says(advice.EtcdFull().Command, "has no etcd section")
+		c.says(advice.EtcdUnlisted().Command, "has no etcd section") // test/hosts removes members
 	},
 	"a script has a mistyped address": func(t *testing.T) {
 		c := &troubled{t: t, dir: t.TempDir()}

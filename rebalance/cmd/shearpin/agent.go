@@ -113,7 +113,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	return errors.Join(err, closeWithin(shutdownTimeout, "agent", agent.Close, s))
 }
 
-// reload reads the configuration again and applies what can change while the agent runs. A file with mistakes changes nothing. first is the
+// reload reads the configuration again and applies what can change while the agent runs. An invalid file changes nothing. first is the
 // configuration that the agent was started with.
 func (c *agentCommand) reload(first *config.Agent, agent *rebalance.Agent, keeper *daemon.Keeper, log *slog.Logger, level *slog.LevelVar) {
 	log = log.With("part", "agent", "file", c.Config)

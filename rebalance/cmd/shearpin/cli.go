@@ -101,7 +101,7 @@ type commandLine struct {
 
 // command is one of the program's commands.
 type command interface {
-	// validate checks what kong cannot.
+	// validate makes the checks that kong can't express.
 	validate() error
 	// run does the work and returns the exit status.
 	run(s streams) int

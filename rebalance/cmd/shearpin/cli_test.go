@@ -37,7 +37,7 @@ func (l leakChecked) Run() int {
 	// Far more processes run here than there are processors, and waking threads for each costs more than it saves. While .ci/run looks
 	// for races, they run as they do elsewhere.
 	if os.Getenv(processors) == "" && os.Getenv("GORACE") == "" {
-		_ = os.Setenv(processors, "1") // for those that this one starts
+		_ = os.Setenv(processors, "1") // for child processes
 	}
 	status := l.tests.Run()
 	if status == 0 {

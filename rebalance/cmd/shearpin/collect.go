@@ -42,7 +42,7 @@ func (c *collectCommand) run(s streams) int {
 	}
 	ctx, done := interruptible(s) // after an interrupt, the parts collected so far are kept
 	defer done()
-	ctx, cancel := context.WithTimeoutCause(ctx, collectTimeout, fmt.Errorf("everything took more than %v", collectTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, collectTimeout, fmt.Errorf("the whole collection took more than %v", collectTimeout))
 	defer cancel()
 	missing, err := c.collect(ctx, file)
 	if err = errors.Join(err, file.Close()); err != nil {

@@ -51,7 +51,7 @@ func collected(t *testing.T, args ...string) (files map[string]string, said stri
 	return files, out.String()
 }
 
-// A bug report goes to strangers. It must have no secret, even one that was typed in the wrong place.
+// A bug report is shared with outsiders. It must have no secret, even one that was typed in the wrong place.
 func TestABugReportHasNoSecrets(t *testing.T) {
 	const (
 		password, wrongPassword = `node-pä"ss<word>`, "misplaced-password"

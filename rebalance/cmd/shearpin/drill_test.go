@@ -182,7 +182,7 @@ func (d *drill) stopAll() {
 	d.stopNodes(d.nodes...)
 }
 
-// restartAll restarts the manager and all engines, which then only know what is on their disks.
+// restartAll restarts the manager and all engines, which then only have their persisted state.
 func (d *drill) restartAll() {
 	d.t.Log("everything restarts")
 	collections := map[string]map[string]int64{}
@@ -226,7 +226,7 @@ func (d *drill) restoreStore(backup string) {
 	d.run("store restore %s", backup)
 }
 
-// transcript is what a command prints. Once the output contains the field when, it calls the field then.
+// transcript is the output of a command. Once the output contains the field when, it calls the field then.
 type transcript struct {
 	log
 
@@ -410,7 +410,7 @@ type version struct {
 	expiry int64
 }
 
-// send sends a request for each document. The answers say that it was done, or that there is no such document.
+// send sends a request for each document. Each request must succeed or report a missing document.
 func (d *drill) send(bucket string, places []place, request func(place) mcbp.Packet) (answers []mcbp.Frame) {
 	options := route.Options{Bucket: bucket, Credentials: d.login(), Timeout: within}
 	for _, n := range d.nodes {

@@ -60,7 +60,7 @@ func (f *etcdFlags) withEtcd(s streams, work func(context.Context, etcd.Options)
 		return fail(err, exitUsage, s)
 	}
 	if file.Etcd == nil {
-		return fail(fmt.Errorf("%s has no section etcd", f.Config), exitUsage, s)
+		return fail(fmt.Errorf("%s has no etcd section", f.Config), exitUsage, s)
 	}
 	options, err := file.EtcdOptions(slog.New(slog.DiscardHandler))
 	if err != nil {

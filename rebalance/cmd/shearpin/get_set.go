@@ -34,7 +34,7 @@ type (
 	}
 )
 
-// documentFlags say which document, and how to reach it.
+// documentFlags select a document and the way to reach it.
 type documentFlags struct {
 	Bucket string `arg:"" help:"The bucket."`
 	Key    string `arg:"" help:"The document's key, in the default collection."`

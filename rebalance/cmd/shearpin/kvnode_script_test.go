@@ -21,7 +21,7 @@ import (
 // within limits the waits of script commands.
 const within = time.Minute
 
-// takes checks how many arguments a script command gets; its comment says which.
+// takes checks how many arguments a script command gets; each command's comment lists them.
 func takes(least, most int, command func(ts *testscript.TestScript, neg bool, args []string)) func(*testscript.TestScript, bool, []string) {
 	return func(ts *testscript.TestScript, neg bool, args []string) {
 		if len(args) < least || len(args) > most {

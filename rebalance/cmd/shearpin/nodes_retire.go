@@ -156,5 +156,5 @@ func (c *nodesRetireCommand) run(s streams) int {
 			return exit
 		}
 	}
-	return c.status(errors.New("the nodes are still members: is somebody adding them back?"), s)
+	return c.status(errors.New("the nodes are still members: is another command adding them back?"), s)
 }

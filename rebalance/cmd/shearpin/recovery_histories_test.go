@@ -53,9 +53,9 @@ type history struct {
 	*drill
 
 	dice *rand.Rand
-	// now is what the cluster should have, and saved what it had at the last backup of its documents.
+	// now is the cluster's expected content, and saved its content at the last backup of documents.
 	now, saved model
-	// stored is what it had at the last backup of its store, and storeBackup is the file.
+	// stored is its content at the last backup of its store, and storeBackup is the file.
 	stored      model
 	storeBackup string
 }
@@ -81,7 +81,7 @@ func (m model) clone() model {
 
 func oneOf[T any](h *history, choices ...T) T { return choices[h.dice.IntN(len(choices))] }
 
-// work does random things, among them at least one backup.
+// work performs random operations, including at least one backup.
 func (h *history) work() {
 	steps := []func(string){h.backUp}
 	for range 8 {

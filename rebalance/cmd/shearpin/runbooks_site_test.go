@@ -185,7 +185,7 @@ func (s *site) requireConfigured() {
 	require.Empty(s.t, status.Configuration.Differences)
 }
 
-// ask gets something from the manager, as soon as one answers.
+// ask queries the manager, retrying until one answers.
 func (s *site) ask(path string, out any) {
 	s.t.Helper()
 	ask(s.t, filepath.Join(s.dir, "shearpin.sock"), path, out)
@@ -345,7 +345,7 @@ func (s *site) require(command, comment string) {
 	require.Regexp(s.t, want, printed, command)
 }
 
-// onNode does what a command does on a node's machine.
+// onNode simulates a command on a node's machine.
 func (s *site) onNode(m *machine, command string) {
 	s.t.Helper()
 	s.t.Logf("%s$ %s", m.name, command)
@@ -372,7 +372,7 @@ func (s *site) onNode(m *machine, command string) {
 	}
 }
 
-// onManager does what a command does on the manager's machine.
+// onManager simulates a command on the manager's machine.
 func (s *site) onManager(command string) {
 	s.t.Helper()
 	s.t.Logf("$ %s", command)

@@ -136,7 +136,7 @@ func fillDisk(s *site) {
 	})
 }
 
-// runbook is what the page has under a heading.
+// runbook is one section of the page.
 type runbook struct {
 	title string
 	lines []string

@@ -80,7 +80,7 @@ func managed(ts *testscript.TestScript, _ bool, args []string) {
 //
 //	state SOCKET STATE [MOVES]
 //
-// It waits until the manager on SOCKET is in that state, and its rebalance has planned at least so many moves.
+// It waits until the manager on SOCKET is in that state, and its rebalance has planned at least the given number of moves.
 func awaitState(ts *testscript.TestScript, _ bool, args []string) {
 	moves := 0
 	if len(args) == 3 {

@@ -54,7 +54,7 @@ func shell(t *testing.T, dir, line string, vars ...string) (printed string, err 
 	return string(out), err
 }
 
-// ask gets something from the manager at a socket, as soon as one answers.
+// ask queries the manager at a socket, retrying until one answers.
 func ask(t *testing.T, socket, path string, out any) {
 	t.Helper()
 	api := client.NewSocketClient(socket)

@@ -122,7 +122,7 @@ func restoreEtcd(backup *os.File, file *config.Config, log *slog.Logger) error {
 	return nil
 }
 
-// restore creates a store at path and refuses to overwrite one. What an interrupted restore left behind is removed.
+// restore creates a store at path and refuses to overwrite one. Leftovers of an interrupted restore are removed.
 func restore(backup *os.File, path string) error {
 	if _, err := os.Stat(path); err == nil {
 		return fmt.Errorf("%s exists; move it away first", path)

@@ -50,7 +50,7 @@ func (c *storeRecoverCommand) recover(ctx context.Context, s streams) error {
 	if err != nil {
 		return err
 	} else if file.Etcd == nil {
-		return errors.New(defaultConfig + " has no section etcd")
+		return errors.New(defaultConfig + " has no etcd section")
 	}
 	log := logOf(file.Log, slog.LevelError, s.err)
 	options, err := file.Cluster(log)

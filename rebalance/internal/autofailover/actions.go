@@ -141,7 +141,7 @@ func (f *facts) confirms(a *attempt) error {
 	return f.refusal(a.nodes)
 }
 
-// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips what has failed.
+// rebuild starts the next part of a rebuild, or ends the rebuild if no more replicas can be built. It skips the copies and buckets that have failed.
 func (s *Service) rebuild(ctx context.Context, f *facts, failed failures) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()

@@ -27,8 +27,7 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// The files in testdata have a cluster, a script of what happens to it, and all decisions with their times. The pure parts are real. What
-// the nodes would answer to a check comes from the script; test/sim/faults has the same with engines.
+// The files in testdata have a cluster, a script of what happens to it, and all decisions with their times. The pure parts are real. The nodes' answers to a check come from the script; test/sim/faults has the same with engines.
 func TestCases(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		if filepath.Base(path) != "cases" {
@@ -270,7 +269,7 @@ func (s *stage) set(name, what string) {
 	}
 }
 
-// notice does what the health checks do.
+// notice simulates the health checks.
 func (s *stage) notice(second int) {
 	for name, period := range s.flapping {
 		if second%period == 0 {
@@ -300,7 +299,7 @@ func (s *stage) snapshot() *facts {
 	return &f
 }
 
-// poll does what the process does.
+// poll simulates one poll of the process.
 func (s *stage) poll() {
 	f := s.snapshot()
 	if nodes := s.machine.observe(f); nodes != nil {
@@ -329,7 +328,7 @@ func (s *stage) waiting(d *cluster.AutoFailoverDecision) string {
 	return "; waiting: " + strings.Join(d.Waiting, " ")
 }
 
-// bringBack does what the process and the orchestrator do about returns.
+// bringBack simulates how the process and the orchestrator add nodes back.
 func (s *stage) bringBack() {
 	s.returns.observe(s.snapshot())
 	for _, next := range s.returns.statuses {

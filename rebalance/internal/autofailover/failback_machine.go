@@ -48,7 +48,7 @@ func (m *failbackMachine) observe(f *facts) (crashed []string) {
 	return crashed
 }
 
-// obsoleteFailbacks returns those that are no longer wanted, or have nothing left to move.
+// obsoleteFailbacks returns the failbacks that are no longer wanted, or have nothing left to move.
 func (f *facts) obsoleteFailbacks() []catalog.Failback {
 	return slices.DeleteFunc(slices.Clone(f.Failbacks), func(p catalog.Failback) bool {
 		docs := named(f.Buckets, []string{p.Bucket})

@@ -145,7 +145,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// poll takes a snapshot, and starts whatever is due.
+// poll takes a snapshot, and starts any work that is due.
 func (p *process) poll(c *actors.Context, now time.Time) {
 	p.timer.Stop()
 	defer func() { p.timer = c.SendAfter(p.machine.wait(), pollDue{}) }()

@@ -100,7 +100,7 @@ func (f *facts) rebuildObstacle() error {
 }
 
 // errOnlyFailedLeft means that every replica that can be built now has already failed to build.
-var errOnlyFailedLeft = errors.New("only replicas that have failed are left to build")
+var errOnlyFailedLeft = errors.New("all remaining replicas have already failed to build")
 
 // failures are the copies and the whole buckets that a rebuild has failed to build.
 type failures struct {
@@ -111,7 +111,7 @@ type failures struct {
 // roomCheck returns why the nodes have no room to rebuild some buckets together, or nil.
 type roomCheck func(docs []store.BucketDoc, order rebalancer.Order) error
 
-// rebuildOrder returns the next part of the rebuild. It leaves out full nodes, whatever has failed,
+// rebuildOrder returns the next part of the rebuild. It leaves out full nodes, earlier failures,
 // and buckets that are obstructed or don't fit. If nothing else is left, the error says why. The
 // order's Rebuild is [planner.NoRebuild] if the rebuild is done.
 func (f *facts) rebuildOrder(members []cluster.Node, failed failures, checkRoom roomCheck) (rebalancer.Order, error) {

@@ -166,7 +166,7 @@ func recordAddBack(doc *catalog.ClusterDocument, name string, healthySince, bega
 			h.AddReturnStep(name, saved.At, saved.String())
 		}
 	}
-	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been well for %v", name, began.Sub(healthySince).Round(time.Second)))
+	h.AddReturnStep(name, now, fmt.Sprintf("the manager added %s back, after it had been healthy for %v", name, began.Sub(healthySince).Round(time.Second)))
 	h.SortReturn(name, healthySince, now)
 }
 

@@ -15,7 +15,7 @@ type schedule struct {
 	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
 	nextRebuild time.Time
 	starting    bool
-	// failed is what the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
+	// failed lists the copies that the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
 	// manager just tries again.
 	failed failures
 	cause  error
@@ -64,7 +64,7 @@ func (p *probe) answered(witnesses []string) (changed bool) {
 	return changed
 }
 
-// rebuildStep is what to do about the rebuild.
+// rebuildStep is the next action for the rebuild.
 type rebuildStep int
 
 const (

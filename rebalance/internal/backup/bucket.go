@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// This file has what backups and restores share: the connection to a bucket, retries, the rate limit and progress.
+// This file has the code that backups and restores share: the connection to a bucket, retries, the rate limit and progress.
 
 // workers is how many vbuckets are handled at a time. There are few, because each open stream holds memory on its engine.
 const workers = 4

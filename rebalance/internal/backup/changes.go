@@ -29,8 +29,7 @@ const (
 // changeWriter writes one file at a time.
 type changeWriter struct{ encoder *zstd.Encoder }
 
-// save writes the changes of a stream that was requested at start, and returns once they are on disk. If there are none, or after an error,
-// there is no file. pace is called with the size of each change.
+// save writes the changes of a stream that was requested at start, and returns once they are on disk. If there are none, or after an error, there is no file. throttle is called with the size of each change.
 func (w *changeWriter) save(
 	path string, start position, frames iter.Seq2[mcbp.Frame, error], pace func(bytes int) error,
 ) (end position, saved file, err error) {

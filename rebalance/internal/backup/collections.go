@@ -104,7 +104,7 @@ func (r *restoration) prepareCollections(ctx context.Context) (created []string,
 
 // mapCollections finds the selected collections in the bucket by name, and creates those that are missing as in the saved manifest.
 //
-// Each new manifest adds one scope or collection. So it has the same uid as a change that somebody makes through the manager at the same time, and
+// Each new manifest adds one scope or collection. So it has the same uid as a change that is made through the manager at the same time, and
 // nodes refuse whichever comes second. With a higher uid, it would undo that change.
 func (r *restoration) mapCollections(ctx context.Context, saved []byte) (created []string, err error) {
 	r.collections = map[uint32]*destination{}

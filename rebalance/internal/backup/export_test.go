@@ -10,7 +10,7 @@ var (
 
 const IndexName = indexName
 
-// SetUUID makes a finished backup one of another bucket.
+// SetUUID changes the bucket UUID of a finished backup.
 func SetUUID(dir, uuid string) error {
 	x, err := load(dir)
 	if err != nil {

@@ -173,7 +173,7 @@ func createFile(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 }
 
-// discard deletes a backup. It is renamed first, so that nobody sees half of it.
+// discard deletes a backup. It is renamed first, so that a partly deleted backup is never visible.
 func discard(dir string) error {
 	trash := filepath.Join(filepath.Dir(dir), trashName)
 	if err := atomicfile.Rename(dir, trash); err != nil {

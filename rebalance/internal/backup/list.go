@@ -136,7 +136,7 @@ func scanSome(folder string) ([]entry, error) {
 	return entries, err
 }
 
-// checkAll returns what is wrong with files, by path.
+// checkAll returns the errors in files, by path.
 func checkAll(ctx context.Context, files []located, check func(located) error, progress Progress) (map[string]error, error) {
 	var mu sync.Mutex
 	verdicts := map[string]error{}

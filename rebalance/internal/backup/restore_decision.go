@@ -63,7 +63,7 @@ const (
 	outcomes
 )
 
-// Policy says what a restore may do to a bucket. By default it leaves the documents there alone.
+// Policy says what a restore may do to a bucket. By default, existing documents are not changed.
 type Policy struct {
 	// Overwrite replaces existing documents with the backup's versions.
 	Overwrite bool
@@ -124,8 +124,7 @@ func (p Policy) outcomeOf(c change, present bool) outcome {
 // write is a change that is being written to a bucket. Its key begins with the id of the target collection.
 //
 // To write a key only if it doesn't exist, ADD_WITH_META is sent with conflict resolution. Without that, an engine with full eviction would not
-// look on its disk, and overwrite an evicted document. But with it, a deletion wins because it has more revisions. So after a refusal, GET_META
-// asks what is there, and a deletion or an expired document is replaced on the condition that its CAS is still the same.
+// look on its disk, and overwrite an evicted document. But with it, a deletion wins because it has more revisions. So after a refusal, GET_META reads the existing version, and a deletion or an expired document is replaced on the condition that its CAS is still the same.
 // A tombstone takes the same steps with DEL_WITH_META, at first with metadata that lose against any version.
 type write struct {
 	change

@@ -59,7 +59,7 @@ const (
 	blockSize  = 512 * recordSize
 )
 
-// inParts passes on what all yields, part by part. All changes of a key are in the same part, and keep their order. begin is called before each part.
+// inParts yields the changes from all, one part at a time. All changes of a key are in the same part, and keep their order. begin is called before each part.
 func inParts(parts int, all func(each func(keyHash, int) error) error, begin func(), each func(keyHash, int) error) (err error) {
 	file, err := os.CreateTemp("", "shearpin-keys-")
 	if err != nil {

@@ -35,7 +35,7 @@ const (
 	sharedFor = time.Second
 )
 
-// reading is what an engine has reported about its copies, and the worker's state at that time. It is never changed.
+// reading is an engine's report of its copies, and the worker's state at that time. It is never changed.
 type reading struct {
 	asked  time.Time
 	client *kv.Client
@@ -43,7 +43,7 @@ type reading struct {
 	commands commandCount
 	links    []dcp.ReplicationStatus
 	copies   map[uint16]kv.VBucketInfo
-	// seqnos is what the engine lists as long as these copies stay the same.
+	// seqnos is the engine's list of seqnos, which only changes if these copies do.
 	seqnos seqnos
 }
 

@@ -41,7 +41,7 @@ type Settings struct {
 // Replicate returns the supervision tree of a bucket's streams into a node, and a handle to control them.
 type Replicate func(bucket, node string, s Settings) (supervisor.ChildSpec, Replications, error)
 
-// Replications is what a worker uses of the streams into its node. A *dcp.Manager implements it.
+// Replications is a worker's interface to the streams into its node. A *dcp.Manager implements it.
 type Replications interface {
 	Prepare(ctx context.Context, epoch uint64) error
 	Resume(ctx context.Context, epoch uint64, owner string, changes map[uint16]string) error

@@ -136,7 +136,7 @@ func (p *Pool) tree(bucket, node string, s Settings) (supervisor.ChildSpec, erro
 // stopTimeout is far more than a tree needs to close its connections.
 const stopTimeout = 10 * time.Second
 
-// Stop ends a tree if it exists, and returns what the node has confirmed. It closes the connections without sending the node anything. If ctx
+// Stop ends a tree if it exists, and returns the seqnos that the node has confirmed. It closes the connections without sending the node anything. If ctx
 // ends first, Stop fails and the tree is stopped in the background, because a tree that is sealed but keeps running could never replicate again.
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed

@@ -19,7 +19,7 @@ import (
 //     the rest of a snapshot by a longer one, which leaves out overwritten changes. And until its first marker arrives, the engine still reports the
 //     old end. So an end only counts if its marker arrived while the current stream was live.
 //
-// Both rest on what the engine has applied. What the relay has passed on may still be in a socket's buffer.
+// Both rely on the changes that the engine has applied. Frames that the relay has forwarded may still be in a socket's buffer.
 //
 // Each vbucket has its own proof, because a rebalance keeps deleting other copies and opening their
 // streams. An ephemeral replica has no disk to fall back on: without the proof it counts as empty.

@@ -41,7 +41,7 @@ type Size struct {
 	FileBytes, NonResident uint64
 }
 
-// Judge compares what the nodes will need once everything has moved with what they have room for. Nodes that need no more than now are
+// Judge compares the space that the nodes will need after all moves with their capacity. Nodes that need no more than now are
 // left out, even if they are full: the rebalance doesn't make them worse. The result is sorted.
 //
 // Nodes are reported as short only if that is certain. Space that they can free counts as free.
@@ -202,7 +202,7 @@ type fileSystem struct {
 	device uint64
 }
 
-// disk adds up what the buckets on a file system need.
+// disk adds up the space that the buckets on a file system need.
 type disk struct {
 	growth   int64
 	reusable uint64
@@ -248,7 +248,7 @@ func QuotaWarning(m health.Memory, quota uint64) string {
 // keysShare is the percentage of a quota that keys may take. Engines need the rest for hash tables, checkpoints and values.
 const keysShare = 50
 
-// QuotaForReplicas returns 0 if so many nodes have the memory for all replicas of a bucket, or else
+// QuotaForReplicas returns 0 if that many nodes have the memory for all replicas of a bucket, or else
 // a quota in whole MiB that leaves a fifth to spare. Unlike [Judge], it needs neither a plan nor a
 // query, because it assumes that all copies have the same size. Diverged copies take room too.
 func QuotaForReplicas(b cluster.BucketStatus, nodes int, memoryOn func(node string) health.Memory) int64 {

@@ -21,7 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restored is an error as it comes out of the store.
+// restored returns an error after a round trip through the store.
 func restored(t *testing.T, err error) error {
 	t.Helper()
 	text, failed := json.Marshal(Errors.Encode(err))
@@ -71,7 +71,7 @@ func TestCausesOfReportsAreStored(t *testing.T) {
 	}
 }
 
-// What went on on a connection is told while the manager runs that saw it.
+// A connection's flight recorder is only available while the manager that recorded it is running.
 func TestTheFlightRecorderOfACrashIsNotStored(t *testing.T) {
 	crash := &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed, Flight: []dcp.FlightEvent{{From: "open", To: "crashed"}}}
 	assert.Equal(t, &dcp.CrashError{Role: dcp.RoleConsumer, Err: dcp.ErrSocketClosed}, restored(t, crash))
@@ -95,7 +95,7 @@ func TestErrorsWithoutACodecKeepTheirTextAndCauses(t *testing.T) {
 	assert.Equal(t, errors.New("words").Error(), restored(t, errors.New("words")).Error())
 }
 
-// What a codec cannot read is still an error, with whatever came with it.
+// An error that its codec can't decode is still returned, with the remaining details.
 func TestErrorDataThatCannotBeReadIsStillAnError(t *testing.T) {
 	for _, text := range []string{
 		`{}`,
@@ -114,7 +114,7 @@ func TestErrorDataThatCannotBeReadIsStillAnError(t *testing.T) {
 	}
 }
 
-// A manager does not know the codes of newer agents, but every layer has words.
+// A manager does not know the codes of newer agents, but every layer has a message.
 func TestEveryWrappedErrorHasAMessage(t *testing.T) {
 	data := Errors.Encode(&dcp.ReplicationError{Producer: "n0", Consumer: "n1", Err: &dcp.CrashError{Role: dcp.RoleConsumer, Err: io.EOF}})
 	for layer := data; layer != nil; {

@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// Whoever changed a node last wins: the configuration or a command.
+// The most recent change to a node wins, whether it came from the configuration or from a command.
 func TestDiffListsTheMissingAndChangedNodesOfAConfiguration(t *testing.T) {
 	was, is := cluster.Node{Name: "n0", Addr: "a:1"}, cluster.Node{Name: "n0", Addr: "b:1"}
 	for name, c := range map[string]struct {

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// faultyStore lets a test decide whether and when each write is applied, and what its caller hears.
+// faultyStore lets a test decide whether and when each write is applied, and which result its caller gets.
 type faultyStore struct {
 	store.Store
 	fault func(value []byte, apply func() error) error

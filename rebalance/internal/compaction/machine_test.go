@@ -10,7 +10,7 @@ import (
 
 const mib = 1 << 20
 
-// file is one of which so many percent are unused.
+// file returns a file with the given percentage of unused space.
 func file(unused uint64) kv.FileSize {
 	return kv.FileSize{File: 10 * mib, Data: 10 * mib * (100 - unused) / 100}
 }
@@ -44,7 +44,7 @@ func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 	assert.True(t, m.idle(at))
 }
 
-// A node that refuses is not asked about a thousand files in a row, and one file that cannot be compacted keeps no other from it.
+// A node that refuses is not asked about a thousand files in a row, and one file that cannot be compacted doesn't block the others.
 func TestAFailedCompactionIsRetriedInALaterWave(t *testing.T) {
 	m := newMachine(30, 1)
 	at := place{"orders", "n0"}

@@ -29,7 +29,7 @@ func Await(ctx context.Context, settled bool, check func(context.Context) ([]clu
 		case len(unmet) > 0:
 			last, troubled = unmet, time.Now()
 		case settled && time.Since(troubled) < settledFor:
-			last = []cluster.Unmet{{Condition: cluster.Settled, Reason: fmt.Sprintf("the cluster has been in order for less than %v", settledFor)}}
+			last = []cluster.Unmet{{Condition: cluster.Settled, Reason: fmt.Sprintf("the cluster has been stable for less than %v", settledFor)}}
 		default:
 			return nil
 		}

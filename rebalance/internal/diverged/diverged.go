@@ -67,7 +67,7 @@ type Node struct {
 	SetState func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error
 }
 
-// Save saves those of the tails that haven't been saved yet, and reports whether there were any. If it returns no error, all tails are on disk.
+// Save saves the tails that haven't been saved yet, and reports whether there were any. If it returns no error, all tails are on disk.
 func Save(ctx context.Context, s Saver, doc store.BucketDoc, node Node, tails []workercmd.Tail) (saved bool, err error) {
 	all, err := s.Marks(ctx, doc.Name)
 	if err != nil {

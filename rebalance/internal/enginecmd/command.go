@@ -83,7 +83,7 @@ type Kind struct {
 	of, answer reflect.Type
 }
 
-// effect is what a command does to the engine.
+// effect classifies how a command affects the engine.
 type effect int
 
 const (

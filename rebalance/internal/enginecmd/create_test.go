@@ -140,7 +140,7 @@ func TestASlowWarmUpIsNotReportedAsAnUnresponsiveNode(t *testing.T) {
 	})
 }
 
-// An engine answers "not stored" whatever has gone wrong. It prints the reason, which may take a moment.
+// An engine answers "not stored" for any failure. It prints the reason, which may take a moment.
 func TestTheReasonForARefusedBucketComesFromTheEnginesLog(t *testing.T) {
 	const (
 		printed = `Failed to create bucket {"bucket":"orders","error":"unknown file version"}`

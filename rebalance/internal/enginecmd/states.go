@@ -100,7 +100,7 @@ type Admit struct {
 	Own []uint16 `json:"own"`
 	// Load is the ID of the load that had admitted clients before.
 	Load string `json:"load,omitempty"`
-	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or the load has no load ID.
+	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or the engine has no incarnation ID.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
 }
 

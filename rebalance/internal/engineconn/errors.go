@@ -38,4 +38,4 @@ func NotOffered(err error) bool {
 }
 
 // ErrWrongAnswer means that an answer has an unexpected type: a bug in this program, or in the data that it has stored.
-var ErrWrongAnswer = errors.New("answer of the wrong type")
+var ErrWrongAnswer = errors.New("the response has an unexpected type")

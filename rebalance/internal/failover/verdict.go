@@ -24,7 +24,7 @@ type facts struct {
 	spared map[string][]string
 	// held is why a bucket must not be changed, or nil.
 	held error
-	// losses has what the surviving copies may lack, by bucket.
+	// losses has the changes that the surviving copies may lack, by bucket.
 	losses map[string][]cluster.PossibleLoss
 	// serving are the nodes of the request that may go on serving clients, because they can't be told to stop.
 	serving []string

@@ -11,7 +11,7 @@ import (
 
 // This file interprets the measurements that agents report about their hosts.
 
-// Machine is what a node's agent has last reported about its machine. It is zero if there is no agent, or if the agent is too old.
+// Machine is the latest report of a node's agent about its machine. It is zero if there is no agent, or if the agent is too old.
 type Machine struct {
 	Reported bool
 	// Memory is the memory available to the engine, and Disk the file system of its folder.

@@ -429,7 +429,7 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && n.failure.Problem == cluster.NodeNoAgent:
 			return Node{State: cluster.NodeUp, Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ". Other nodes still receive traffic from its engine", Since: now}
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && !refused:
-			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " + clock(n.asked) + ", but still sends something", Since: now}
+			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " + clock(n.asked) + ", but still sends data", Since: now}
 		case now.Sub(last) < m.frozen: // it may still answer in time
 		case n.failure.Problem == cluster.NodeUnreachable:
 			return down(n.failure, last)

@@ -170,7 +170,7 @@ func TestReplicationsShowThatANodeIsNotFrozen(t *testing.T) {
 	})
 }
 
-// listener accepts connections and says something to each.
+// listener accepts connections and sends a greeting to each.
 func listener(t *testing.T, greeting string) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -64,7 +64,7 @@ type Memory struct {
 	Full uint64
 	// Documents is the memory of documents, replicas included, that can't be ejected. Items is the number of documents.
 	Documents, Items uint64
-	// Ejects is what the node ejects from memory to make room.
+	// Ejects is the kind of data that the node ejects from memory to make room.
 	Ejects Ejection
 	// Accepted grows with each change to an active copy. Refused counts the requests that failed for lack of memory, including reads from disk
 	// and changes from replications.
@@ -74,10 +74,10 @@ type Memory struct {
 	Ephemeral Ephemeral `json:",omitzero"`
 }
 
-// Ejection is what a node can eject from memory, because it is on disk or because the bucket is a cache.
+// Ejection is the kind of data that a node can eject from memory, because it is on disk or because the bucket is a cache.
 type Ejection int
 
-// What nodes eject.
+// The kinds of data that nodes eject.
 const (
 	EjectsNothing Ejection = iota
 	// EjectsValues keeps keys and metadata in memory.

@@ -269,7 +269,7 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 	return f.recover()
 }
 
-// chooseAmong returns what to do if only nodes outside the chain have data. The copy with the most data comes first.
+// chooseAmong returns the advice if only nodes outside the chain have data. The copy with the most data comes first.
 func (f *vbucketFacts) chooseAmong(nodes []string) (ways []cluster.Remedy) {
 	if len(f.doc.Map[f.vb].Members()) > 0 {
 		ways = []cluster.Remedy{{Text: "Start the nodes of its chain with the files that they had"}}

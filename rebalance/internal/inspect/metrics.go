@@ -86,9 +86,9 @@ func newMeter(gauges func(out chan<- prometheus.Metric)) *meter {
 		moves: newCounters("shearpin_rebalance_moves_total", "Moves that have ended", "outcome",
 			cluster.MoveDone, cluster.MoveFailed, cluster.MoveStopped, cluster.MoveAborted),
 		runs:      newCounters("shearpin_janitor_runs_total", "Runs of the janitor", "outcome", "clean", "repaired", "problem"),
-		fixes:     newCounters("shearpin_janitor_fixes_total", "What the janitor changed", "kind", "chain", "state", "deletion", "stream"),
+		fixes:     newCounters("shearpin_janitor_fixes_total", "Changes made by the janitor", "kind", "chain", "state", "deletion", "stream"),
 		failovers: newCounters("shearpin_failover_total", "Failovers that have ended", "outcome", "complete", "incomplete"),
-		compacted: newCounters("shearpin_compaction_files_total", "Files of vbuckets that nodes were told to compact", "outcome", "done", "failed"),
+		compacted: newCounters("shearpin_compaction_files_total", "Compactions of vbucket files", "outcome", "done", "failed"),
 		reclaimed: prometheus.NewCounter(prometheus.CounterOpts{Name: "shearpin_compaction_reclaimed_bytes_total", Help: "Bytes freed by compaction."}),
 	}
 }

@@ -32,7 +32,7 @@
 //     every write still needs a majority of the old chain.
 //  2. A copy that leaves its chain stays a voter. [Tracker.Rechained] records that before the map changes.
 //  3. A copy stops being a voter only by proof: an active that is in sync reports a topology without it, and after that the other voters reach
-//     the seqno that the active had. See [Tracker.prove]. During the failover of an active, [Tracker.Dismiss] accepts the word of a silent
+//     the seqno that the active had. See [Tracker.prove]. During the failover of an active, [Tracker.Dismiss] relies on a silent
 //     replica's agent instead, which ends the replica's streams and knows how much it has confirmed.
 //  4. A move supplies that proof itself. It adds the new chain to the topology and waits until the new copies have all earlier writes. From
 //     then on every write has a majority in both chains, so the map may name either: [Tracker.Moved]. An aborted move never changes the map.
@@ -40,11 +40,11 @@
 //     durable writes, so a move that keeps the active only waits, and changes no topology first.
 //     A new active only gets its streams once the map names it, so until then no replica can confirm its writes. But one without replicas
 //     acknowledges writes alone. [TakenOver] reports those in its failover, and [poll.successorForgot] after its crash.
-//  5. A voter may forget what it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
+//  5. A voter may lose writes that it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
 //     until it has caught up. Every answer has the ID of its load, and a new or unknown ID counts as a crash unless a clean stop is proved.
 //     Only a repair admits a load, after comparing its copies and storing its ID. Until then the load has no streams and takes no part in a move,
 //     so it can acknowledge no durable write that needs a replica. A repair's commands name the load that they rely on, and so does the end of
-//     a failover's write block. A restarted active is compared by what it had in its file: see unadmitted.go. If it has both lost changes and
+//     a failover's write block. A restarted active is compared by the content of its file at startup: see unadmitted.go. If it has both lost changes and
 //     made new ones, a replica replaces it under steps 6 to 8. So does one that has its whole
 //     file, but the possible loss is then reported.
 //     A copy whose files may have been put back counts as having forgotten until the others show

@@ -86,7 +86,7 @@ type Poll struct {
 	Answers map[string]workercmd.Copies
 	// Successors has the vbuckets that have a [SoleSuccessor].
 	Successors map[uint16]string
-	// Heard are the nodes that haven't answered, but may serve clients because others hear their engines.
+	// Heard are the nodes that haven't answered, but may serve clients because other nodes get traffic from their engines.
 	Heard []string
 	// Newest has, for each node from [Tracker.Suspects] that could be queried, the time of the newest change in its files. The time is zero if the
 	// files are not the ones that the node last used.

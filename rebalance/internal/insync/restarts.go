@@ -12,7 +12,7 @@ import (
 // An engine that is restarted has only what is in its files. The ID of its load shows the restart. This file decides whether the stop before it is
 // proved to have been clean, and otherwise since when changes may be missing.
 
-// load is what is known about the load of the bucket in a node's engine.
+// load describes one lifetime of the bucket in a node's engine.
 type load struct {
 	// ID is empty if the load has none.
 	ID string `json:"id,omitempty"`
@@ -92,7 +92,7 @@ func sampleOf(answer workercmd.Copies) (sample Branch) {
 	return sample
 }
 
-// restart is what has happened to an engine since the last poll.
+// restart says whether and how an engine has restarted since the last poll.
 type restart uint8
 
 const (

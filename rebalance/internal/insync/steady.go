@@ -35,7 +35,7 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 // steady reports whether judging a poll would again find nothing to do. last is the result of [Tracker.keepIf].
 func (t *Tracker) steady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns the poll for [Tracker.steady] if judging it has found nothing to do, and otherwise nil.
+// keepIf returns the poll for [Tracker.steady] if its evaluation found nothing to do, and otherwise nil.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
 	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.answered) {
 		return p.Keep()

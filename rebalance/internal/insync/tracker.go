@@ -51,7 +51,7 @@ type facts struct {
 	silent map[string]bool
 }
 
-// evidence is what this manager has seen itself. It would be out of date for the next one, which starts over.
+// evidence holds this manager's own observations. It would be out of date for the next one, which starts over.
 type evidence struct {
 	nodes map[string]*node
 	// heard is when the consumer of each link last heard from its producer.

@@ -62,7 +62,7 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 	return result
 }
 
-// isDamaged reports whether a copy may have lost changes since the last poll, whatever others have.
+// isDamaged reports whether a copy may have lost changes since the last poll, regardless of other copies.
 func (t *Tracker) isDamaged(p *poll, key Key, chain vbmap.Chain) bool {
 	now := p.copy(key.VB, key.Node)
 	switch restart := p.restarts[key.Node]; {

@@ -14,7 +14,7 @@ import (
 // The janitor doesn't run during a rebalance or a maintenance window, and a run may wait a long time for a silent node. But proof that a replica
 // keeps up expires within seconds. So the copies are also polled at a fixed interval, whatever else is running. The status uses these polls too.
 
-// watched is what the last of these polls has shown. Its maps are never changed in place.
+// watched is the result of the last of these polls. Its maps are never changed in place.
 type watched struct {
 	at time.Time
 	// missed are the nodes that didn't answer in time.
@@ -151,7 +151,7 @@ func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 	return seqnos
 }
 
-// Safety is what the last polls have shown about the copies of a bucket.
+// Safety summarises the last polls of a bucket's copies.
 type Safety struct {
 	// Losses may be missing from all copies, oldest first.
 	Losses []cluster.PossibleLoss

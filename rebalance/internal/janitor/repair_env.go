@@ -57,7 +57,7 @@ func (a repairWorkers) Renew(ctx context.Context, bucket, node string) (workercm
 func (a repairWorkers) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
 
 func (a repairWorkers) LastHeard(node string) time.Time {
-	if a.parts.Health.Node(node).Problem == cluster.NodeSlow { // it doesn't answer, but others hear it, so it may still take writes
+	if a.parts.Health.Node(node).Problem == cluster.NodeSlow { // it doesn't answer, but other nodes get traffic from it, so it may still take writes
 		return time.Now()
 	}
 	return a.parts.Health.LastHeard(node)

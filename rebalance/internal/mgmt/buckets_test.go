@@ -61,7 +61,7 @@ func TestABucketHasAllThatSDKsRequire(t *testing.T) {
 	}
 }
 
-// Clients take an answer at its word, so they must ask again rather than get a guess or an incomplete list.
+// Clients trust any answer, so they must ask again rather than get a guess or an incomplete list.
 func TestNoBucketIsDescribedWithoutAnEngine(t *testing.T) {
 	request := serve(t, &keeper{engines: []mgmt.Engine{{Addr: "a:1"}, {Addr: "b:1"}}})
 	for _, path := range []string{"/pools/default/buckets/orders", "/pools/default/buckets"} {

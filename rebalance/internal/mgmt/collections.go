@@ -176,7 +176,7 @@ func (s *Server) edit(ctx context.Context, bucket string, change func(m *manifes
 func (s *Server) ensure(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
 	wanted, err := strconv.ParseUint(r.PathValue("what"), 16, 64)
 	if err != nil {
-		refuse(w, http.StatusBadRequest, "the manifest's uid is a hexadecimal number")
+		refuse(w, http.StatusBadRequest, "the manifest's uid must be a hexadecimal number")
 		return
 	}
 	text, err := s.manifests.Manifest(ctx, bucket)

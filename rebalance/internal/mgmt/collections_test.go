@@ -102,7 +102,7 @@ func serve(t *testing.T, source mgmt.Source) func(ctx context.Context, user, pas
 	}
 }
 
-// The answers are what SDKs recognise: by their status, and errors by their words.
+// SDKs recognise answers by their status, and errors by their text.
 func TestCollectionsAreManaged(t *testing.T) {
 	long.Only(t)
 	k := &keeper{manifest: `{"uid":"0","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]}]}`}
@@ -141,7 +141,7 @@ func TestCollectionsAreManaged(t *testing.T) {
 		{"POST", "/_default/collections", "name=refused", 400, `{"errors":{"_":"node n1 refuses this: full"}}`},
 		{"POST", "/@ensureManifest/9", "", 200, "{}"},
 		{"POST", "/@ensureManifest/a", "", 504, mgmt.ErrIncomplete.Error()},
-		{"POST", "/@ensureManifest/x", "", 400, "the manifest's uid is a hexadecimal number"},
+		{"POST", "/@ensureManifest/x", "", 400, "the manifest's uid must be a hexadecimal number"},
 		{"GET", "", "", 200, `{"scopes":[{"collections":[{"maxTTL":90,"name":"short","uid":"a"},{"maxTTL":-1,"name":"later","uid":"f"}],"name":"_default","uid":"0"}],"uid":"9"}`},
 	} {
 		status, text := ask("admin", c.method, scopes+c.path, c.form)

@@ -90,7 +90,7 @@ type Timer struct {
 	Node string
 }
 
-// TimerKind is what a [Timer] is for.
+// TimerKind is the purpose of a [Timer].
 type TimerKind uint8
 
 const (

@@ -314,7 +314,7 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 		}
 	}
 	if !understood {
-		failure = &Failure{Why: Refused, Node: r.node, Err: fmt.Errorf("%v is answered with a %T", r.command, value)}
+		failure = &Failure{Why: Refused, Node: r.node, Err: fmt.Errorf("the response to %v has the unexpected type %T", r.command, value)}
 	}
 	return more, progressed, failure
 }

@@ -59,7 +59,7 @@ func newMachine(t require.TestingT, old, wanted vbmap.Chain) *Machine {
 	return New(plan, workercmd.Token{Epoch: 5, Owner: "rebalance"}, testLimits, VerifyNothing)
 }
 
-// conversation drives one machine and remembers what it asked for.
+// conversation drives one machine and remembers its requests.
 type conversation struct {
 	machine *Machine
 	open    []Effect
@@ -259,7 +259,7 @@ func scanAnswer(t *testing.T, d *datadriven.TestData) (value any, err error) {
 	return nil, nil
 }
 
-// An answer that the stream is up may be overtaken by the news that it has ended.
+// An answer that the stream is up may be overtaken by the event that it has ended.
 func TestAStreamThatEndsBeforeItsSetUpIsAnsweredFailsTheMove(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0"}, vbmap.Chain{"n3"})
 	effects := runUntil(m, m.Begin(), cluster.StepStream)
@@ -283,7 +283,7 @@ func TestStalledPersistenceIsNotProgress(t *testing.T) {
 	}
 }
 
-// On the way back, streams to replicas that stay have no owner: the replication manager looks after them again. Those that are
+// After an abort, streams to replicas that stay have no owner: the replication manager looks after them again. Those that are
 // closed still belong to the rebalance, so that nobody opens them.
 func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 	m := newMachine(t, vbmap.Chain{"n0", "n1"}, vbmap.Chain{"n3", "n1"})
@@ -302,7 +302,7 @@ func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 	}, streams)
 }
 
-// What a node is told to begin ahead is the next thing that it is asked for.
+// A command that is pipelined to a node is the next one that the node is asked for.
 func TestAPipelinedCommandIsTheNextOneRequested(t *testing.T) {
 	for _, chains := range [][2]vbmap.Chain{{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}}} {
 		m, told := newMachine(t, chains[0], chains[1]), map[string]workercmd.Command{}

@@ -145,7 +145,7 @@ func (m *Mover) next(effects ...MoverEffect) []MoverEffect {
 	return m.checkLater(effects)
 }
 
-// start starts a set, or else single moves. Nothing starts beside a set.
+// start starts a set, or else single moves. No move starts while a set is running.
 func (m *Mover) start() (effects []MoverEffect) {
 	if m.inSet && len(m.inFlight) > 0 {
 		return nil

@@ -13,8 +13,7 @@ import (
 	_ "github.com/shearpin/shearpin/test/seeds" // seeds rapid
 )
 
-// Whatever else happens, everybody who asks for the abort of a move is answered once, and truly: a move is either done or
-// aborted, and the mover ends with all of them one or the other.
+// Every request to abort a move gets exactly one correct answer, and the mover only ends when every move is either done or aborted.
 func TestEveryMoveIsDoneOrAborted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newMoverModel(t)

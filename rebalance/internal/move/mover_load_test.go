@@ -61,7 +61,7 @@ func TestHistory_16_EveryMoveCountsOnceAgainstTheLimits(t *testing.T) {
 	})
 }
 
-// moveLoad counts for itself what the moves in flight load the nodes with.
+// moveLoad independently computes the load that the moves in flight put on each node.
 type moveLoad struct {
 	limits   schedule.Limits
 	inFlight map[uint16]Plan

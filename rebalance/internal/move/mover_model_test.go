@@ -17,7 +17,7 @@ var (
 	errCrashed = errors.New("crashed")
 )
 
-// moverModel plays a mover around its machine, with everything that can happen to moves, and checks what must always hold.
+// moverModel drives a mover's machine through all possible events of moves, and checks its invariants.
 type moverModel struct {
 	t        *rapid.T
 	m        *Mover
@@ -72,7 +72,7 @@ func (p *moverModel) perform(effects []MoverEffect) {
 	require.LessOrEqual(p.t, p.ended, 1)
 }
 
-// take removes one of the moves that fly, if any does.
+// take removes one of the moves in flight, if there is any.
 func (p *moverModel) take(t *rapid.T) (vb uint16, flies bool) {
 	if len(p.inFlight) == 0 {
 		return 0, false
@@ -131,7 +131,7 @@ func TestNoMoveStartsWhilePaused(t *testing.T) {
 			require.NoError(t, p.err)
 			require.Len(t, p.begun, len(p.plans))
 		}
-		// Whatever happened: resumed, it comes to its end.
+		// After any sequence of events, a resumed mover finishes.
 		p.paused = false
 		p.perform(p.m.Pause(false))
 		for len(p.inFlight) > 0 {

@@ -6,7 +6,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Plan is what a move has to do: the vbucket's two chains, and the sets of nodes that follow from them.
+// Plan describes a move: the vbucket's two chains, and the sets of nodes that follow from them.
 type Plan struct {
 	VB       uint16
 	Old, New vbmap.Chain

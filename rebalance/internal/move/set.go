@@ -317,7 +317,7 @@ func (s *Set) handleReading(b batch, value any, err error) {
 		return
 	case err != nil:
 	case !ok:
-		err = fmt.Errorf("%v is answered with a %T", b.command, value)
+		err = fmt.Errorf("the response to %v has the unexpected type %T", b.command, value)
 	case !reading.Admits || n.hasReading && reading.Load != n.load:
 		err = &cluster.NodeRestartedError{Node: b.node}
 	}

@@ -5,7 +5,7 @@ import (
 )
 
 // byteLimit is a token bucket that may go into debt, because the size of a vbucket is not known beforehand and a move under way
-// is not slowed down. It reserves what the running backfills are still expected to transfer. Backfills run one at a time until
+// is not slowed down. It reserves the bytes that the running backfills are still expected to transfer. Backfills run one at a time until
 // the first has ended, because only then is there an estimate.
 type byteLimit struct {
 	rate int64 // in bytes per second, 0 if there is no limit

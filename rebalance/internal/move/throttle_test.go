@@ -26,7 +26,7 @@ type throttled struct {
 	sizes   map[uint16]uint64
 	filling []fillingMove
 	carried uint64
-	timer   time.Time // when the machine wants to look again; zero if not
+	timer   time.Time // the time of the machine's next check, or zero
 	over    bool
 	err     error
 	most    int
@@ -46,7 +46,7 @@ func (s *throttled) perform(effects []MoverEffect) {
 	}
 }
 
-// pass lets time pass: what the line can carry is shared by the moves under way.
+// pass advances the clock. The moves in flight share the link's bandwidth.
 func (s *throttled) pass(d time.Duration, line uint64) {
 	s.now = s.now.Add(d)
 	for budget := uint64(float64(line) * d.Seconds()); budget > 0 && len(s.filling) > 0; {
@@ -101,7 +101,7 @@ func newThrottled(moves int, size func(vb int) uint64, limits schedule.Limits) *
 	return s
 }
 
-// At no time has more been carried than the limit allows, a second's worth, and what the vbuckets under way brought beyond it.
+// Traffic never exceeds the limit by more than one second's allowance plus the vbuckets in flight.
 func TestTrafficStaysWithinTheLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rate := uint64(rapid.IntRange(10_000, 100_000).Draw(t, "rate"))
@@ -123,13 +123,13 @@ func TestTrafficStaysWithinTheLimit(t *testing.T) {
 		}
 		require.NoError(t, s.err)
 		require.Equal(t, len(s.sizes), s.m.done)
-		// What was beyond it has been waited for.
+		// Any excess has been made up for by waiting.
 		require.Zero(t, s.m.bytes.running)
 		require.Zero(t, s.m.bytes.reserved)
 	})
 }
 
-// In the mean over many vbuckets the limit is kept, and used: nobody asked for less.
+// Averaged over many vbuckets, the rate neither exceeds the limit nor falls far below it.
 func TestTheRateLimitIsReachedButNotExceeded(t *testing.T) {
 	const rate, size, moves = 100_000, 50_000, 100
 	s := newThrottled(moves, func(int) uint64 { return size }, schedule.Limits{})
@@ -163,7 +163,7 @@ func TestLiftingTheLimitReleasesAllMoves(t *testing.T) {
 	assert.Empty(t, s.m.Check(), "a late timer")
 }
 
-// Another limit does not forgive what was carried beyond the one before it.
+// Changing the limit keeps the excess from the previous limit.
 func TestANegativeBalanceSurvivesARateChange(t *testing.T) {
 	s := newThrottled(20, func(int) uint64 { return 1_000_000 }, schedule.Limits{})
 	s.m.Throttle(schedule.Limits{}, 10, s.now)
@@ -179,7 +179,7 @@ func TestANegativeBalanceSurvivesARateChange(t *testing.T) {
 	assert.Len(t, s.filling, 1)
 }
 
-// What carries nothing is not held: a move whose copies are all there already, or none.
+// Moves that transfer no data are not throttled.
 func TestMovesPerNodeAreThrottled(t *testing.T) {
 	s := newThrottled(20, func(int) uint64 { return 1 }, schedule.Limits{})
 	s.m.Throttle(schedule.Limits{BackfillsPerNode: 2, MovesPerNode: 2}, 0, s.now)

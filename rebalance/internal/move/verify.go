@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// Verify is what is compared between the active and the new copies before the switch.
+// Verify selects how the new copies are compared with the active before the switch.
 type Verify uint8
 
 const (
@@ -45,7 +45,7 @@ func (c *comparison) begin(active workercmd.Digest) {
 	c.active, c.again = active, false
 }
 
-// differs returns how a copy differs from the active, or "" if no difference is found. If that can't be told yet, it asks for
+// differs returns how a copy differs from the active, or "" if no difference is found. If that can't be decided yet, it asks for
 // another round.
 func (c *comparison) differs(replica workercmd.Digest) (how string) {
 	if c.active.UUID != replica.UUID {

@@ -117,7 +117,7 @@ func (w *waits) probeAnswered(id int, value any, err error) bool {
 	case cluster.StepPersist, cluster.StepBarrier:
 		now.High = 0 // a disk that persists nothing makes no progress, however much is written
 	case cluster.StepBackfill:
-		now.Persisted = 0 // may be far behind what has arrived
+		now.Persisted = 0 // may be far behind the received seqno
 	}
 	watch := w.seqnos[node]
 	advanced := watch.Advanced(now)
@@ -139,7 +139,7 @@ func (w *waits) missing() map[string]uint64 {
 	return missing
 }
 
-// backfill is what a producer reports about the backfill of one copy.
+// backfill is a producer's report on the backfill of one copy.
 type backfill struct {
 	producer, consumer string
 

@@ -60,7 +60,7 @@ func TestABackfillUnknownToTheProducerFails(t *testing.T) {
 	}
 }
 
-// A stream that is known again has its whole time to be unknown once more.
+// The timeout for an unknown stream starts again once the producer has reported the stream.
 func TestABackfillThatReappearsStartsAgain(t *testing.T) {
 	b := &backfill{consumer: "n3"}
 	for range 10 * int(testLimits.Missing/lastPoll) {

@@ -106,7 +106,7 @@ const (
 type known struct {
 	// down is why the node can't be expected to answer.
 	down error
-	// engine is why the KV engine is not exclusively ours, store why the store can't be trusted, left what must still be erased, and
+	// engine is why the KV engine is not exclusively ours, store why the store can't be trusted, left the outstanding erasure, and
 	// stranger which other bucket with the same name the node has served.
 	engine, store, left, stranger fact
 }
@@ -121,7 +121,7 @@ type fact struct {
 // errNotIdentified means that a member's engine has not answered since the manager started.
 var errNotIdentified = errors.New("the node's KV engine has not yet reported which cluster it belongs to")
 
-// step is what must be done before gate can decide.
+// step is an action that must be taken before gate can decide.
 type step int
 
 const (

@@ -48,7 +48,7 @@ func DownError(is cluster.NodeStatus, err error) error {
 	return &cluster.NodeDownError{Node: is.Node, Problem: is.Problem, Reason: is.Reason, Err: err}
 }
 
-// Verdict is what the state of a node means for a rebalance.
+// Verdict is the effect of a node's state on a rebalance.
 type Verdict int
 
 const (

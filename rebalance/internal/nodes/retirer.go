@@ -190,7 +190,7 @@ func (r *Retirer) demoteAt(ctx context.Context, former catalog.FormerEngine) err
 	case slices.ContainsFunc(r.members.Latest().FormerAgents, func(a catalog.FormerAgent) bool { return a.Node == former.Node }):
 		return errors.New("only the old agent may be able to log in")
 	case errors.As(err, new(*kv.ConnectError)) && !kv.MayReturn(err):
-		return nil // something that refuses our login has the address now
+		return nil // the address now belongs to a server that refuses our login
 	}
 	return err
 }

@@ -325,7 +325,7 @@ func (a *StoreAge) refuseStranger(ctx context.Context, at bucketOn) error {
 	return err
 }
 
-// forget drops what is known of a bucket that has been deleted.
+// forget drops the state of a bucket that has been deleted.
 func (a *StoreAge) forget(bucket string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 
 // This file decides whether the store is out of date, given the nodes' answers. It does no I/O.
 
-// storedMap is what the store knows about a bucket's map.
+// storedMap describes a bucket's map in the store.
 type storedMap struct {
 	bucket, uuid string
 	version      store.Version

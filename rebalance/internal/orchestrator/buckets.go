@@ -292,7 +292,7 @@ func (c *Control) oversizedQuotas(ctx context.Context, doc store.BucketDoc) (war
 // hashedVBuckets is how many vbuckets clients can tell apart: their hash of a key has 15 bits.
 const hashedVBuckets = 1 << 15
 
-// limitsOf returns what a bucket can't do, in one sentence each. strict are the nodes whose KV engines refuse durable writes with
+// limitsOf returns a bucket's limitations, in one sentence each. strict are the nodes whose KV engines refuse durable writes with
 // that many replicas.
 func limitsOf(vbuckets, replicas int, strict []string) (limits []string) {
 	if bits.OnesCount(uint(vbuckets)) != 1 {

@@ -37,7 +37,7 @@ type orchestrator struct {
 	retry     *retryMachine
 	retryAt   time.Time
 	heldRetry *retryDue
-	// inherited is the ID of the rebalance that the previous manager left unfinished, until it has ended or was given up.
+	// inherited is the ID of the rebalance that the previous manager left unfinished, until it has ended or was abandoned.
 	inherited string
 
 	// window is the open maintenance window, if any, and maintenanceTimer identifies the current timer for its end.

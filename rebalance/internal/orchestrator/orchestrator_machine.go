@@ -86,7 +86,7 @@ const (
 	reasonInterrupted = "rebalance interrupted"
 )
 
-// automatic reports whether the manager wants a janitor run by itself, rather than as the consequence of a command.
+// automatic reports whether a janitor run was requested by the manager itself, not by a command.
 func automatic(reason string) bool {
 	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
 }
@@ -328,7 +328,7 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
 }
 
-// change handles a request for a change of members, which stands for any work that must run by itself, such as a flush or an adoption.
+// change handles a request for a change of members, which stands for any work that must run exclusively, such as a flush or an adoption.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}

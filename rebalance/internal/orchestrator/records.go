@@ -44,7 +44,7 @@ type storedReport struct {
 type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
-	// Unfinished has what the next manager needs to continue the rebalance, if that is possible.
+	// Unfinished has the state that the next manager needs to continue the rebalance, if that is possible.
 	Unfinished *unfinished `json:"unfinished,omitempty"`
 }
 
@@ -166,7 +166,7 @@ func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *
 	return r.put(ctx, runningKey, value)
 }
 
-// Begin records that a rebalance runs. If the next manager would continue it, it also records what that needs.
+// Begin records that a rebalance runs. If the next manager would continue it, it also records the state needed for that.
 func (r *records) Begin(ctx context.Context, request rebalancer.Order, report cluster.Report) (err error) {
 	if request.Automatic() { // the next manager restarts automatic rebalances from the cluster document
 		return r.saveRunning(ctx, report, nil)
@@ -360,7 +360,7 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 // If every node has an agent, replication survives the loss of the manager, and so does a rebalance: the next manager restarts it from the
 // record of the running rebalance.
 
-// unfinished has what the next manager needs to restart a rebalance.
+// unfinished has the state that the next manager needs to restart a rebalance.
 type unfinished struct {
 	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes, because others may have been added
 	// since.

@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Outlook forecasts how many vbuckets a rebalance would move. Making the map takes a moment, or seconds for very large buckets, so a
+// Outlook predicts how many vbuckets a rebalance would move. Making the map takes a moment, or seconds for very large buckets, so a
 // separate process does it. Document counts are not used: they affect which node gets which vbucket, but not how many move.
 type Outlook struct {
 	system *actors.System
@@ -34,7 +34,7 @@ type forecast struct {
 	moves int
 }
 
-// NewOutlook returns an Outlook for a process in the given system.
+// NewOutlook returns a Forecaster for a process in the given system.
 func NewOutlook(system *actors.System) *Outlook {
 	return &Outlook{system: system, forecasts: map[string]*forecast{}}
 }
@@ -79,7 +79,7 @@ func (o *Outlook) Keep(docs []store.BucketDoc) {
 
 var basisSeed = maphash.MakeSeed()
 
-// basisOf identifies what a forecast depends on.
+// basisOf identifies the inputs of a forecast.
 func basisOf(doc store.BucketDoc, nodes []cluster.Node) uint64 {
 	var hash maphash.Hash
 	hash.SetSeed(basisSeed)

@@ -18,7 +18,7 @@ import (
 // Version is the only supported value of [cluster.Plan].Version.
 const Version = 1
 
-// digestOf identifies what a plan starts from. It ignores epochs, which the janitor also writes into the document.
+// digestOf identifies the state that a plan is based on. It ignores epochs, which the janitor also writes into the document.
 func digestOf(doc store.BucketDoc) string {
 	hash := sha256.New()
 	fmt.Fprintf(hash, "%d vbuckets, %d replicas\n", doc.VBuckets, doc.Replicas)

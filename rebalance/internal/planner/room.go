@@ -91,7 +91,7 @@ func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
 	return free
 }
 
-// surveyTimeout is how long a node may take to report what it has.
+// surveyTimeout is how long a node may take to report its copies.
 const surveyTimeout = 10 * time.Second
 
 // judged returns a bucket in the form that [capacity.Judge] needs.

@@ -140,7 +140,7 @@ func TestProgressIsPlausibleForAnyOrderOfEvents(t *testing.T) {
 	})
 }
 
-// run simulates a rebalance of equal moves that take length each, a few at a time. Every second, it calls look with the progress and
+// run simulates a rebalance of equal moves that take length each, a few at a time. Every second, it calls a function with the progress and
 // the time that is really left.
 func (a *diary) run(moves, atATime int, length time.Duration, look func(left time.Duration, p cluster.Progress)) {
 	a.Listed(1, a.at)
@@ -293,7 +293,7 @@ func TestItemsAreUncountedPartlyCountedOrCounted(t *testing.T) {
 	a.Stepped(0, cluster.StepPersist, "", a.at)
 	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items())
 	a.Waiting(0, "", map[string]uint64{"n1": 500}, a.at)
-	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items(), "late news")
+	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items(), "a late event")
 	a.Ended(0, nil, a.at)
 	a.Counted([]CopyNeed{{0, "n1", 130}})
 	assert.Equal(t, cluster.Amount{Done: 130, Total: 250, Known: cluster.Counted}, items(), "a count that comes late is of what is done")

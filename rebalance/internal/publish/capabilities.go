@@ -64,7 +64,7 @@ func capabilitiesOf(agreed []mcbp.Feature) (names []string) {
 	return names
 }
 
-// commonCapabilities returns what all servers of a bucket support. Servers that don't answer are assumed to have the earlier capabilities.
+// commonCapabilities returns the capabilities that all servers of a bucket support. Servers that don't answer are assumed to have the earlier capabilities.
 // If those are nil, no server has been asked before, and the result is nil until all have answered.
 func commonCapabilities(earlier []string, servers []string, answers map[string][]string) []string {
 	var common []string

@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// What engines of three versions, and the embedded node, agree to of what they are asked for.
+// The HELLO features that three engine versions and the embedded node accept.
 var (
 	agreedEmbedded = []mcbp.Feature{mcbp.FeatureXattr, mcbp.FeatureAltRequest, mcbp.FeatureSyncReplication, mcbp.FeatureCollections}
 	agreed72       = append(slices.Clone(agreedEmbedded), mcbp.FeaturePreserveExpiry, mcbp.FeatureCreateAsDeleted, mcbp.FeatureDocumentMacros, mcbp.FeatureReplaceBody)

@@ -294,7 +294,7 @@ func named(table [][]int, servers []string) (vbmap.Map, error) {
 		for _, place := range row {
 			name := vbmap.Undefined
 			if place >= len(servers) {
-				return nil, fmt.Errorf("vb %d: server %d of %d", vb, place, len(servers))
+				return nil, fmt.Errorf("vb %d: server index %d is out of range for %d servers", vb, place, len(servers))
 			}
 			if place >= 0 {
 				name = servers[place]

@@ -34,7 +34,7 @@ func TestClusterConfigIsWhatClientsNeed(t *testing.T) {
 	}`, string(text))
 }
 
-// Where nodes are reached by TLS, that is what their ports are for, and clients without it have none.
+// Nodes that use TLS only advertise TLS ports, so clients without TLS get none.
 func TestClusterConfigOfNodesWithTLS(t *testing.T) {
 	c := someConfig()
 	c.TLS = true
@@ -104,8 +104,7 @@ func TestTheListOfNodesIsWhatClientsNeed(t *testing.T) {
 	require.ErrorContains(t, err, "node n1: ")
 }
 
-// Clients ask every port of management that is listed whether the cluster is ready: only one where somebody answers may be there, of
-// the kind that they use. And some tell nodes apart by the other.
+// Clients ask every listed management port whether the cluster is ready, so only list ports that answer and have the protocol that clients use. Some clients also use the other port to distinguish nodes.
 func TestTheMapListsTheManagersAddress(t *testing.T) {
 	c := someConfig()
 	c.Clients = store.ClientInfo{Management: "manager.example:9100"}

@@ -331,7 +331,7 @@ func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	}
 }
 
-// configLost records that a node has lost what it was sent, for example in a restart.
+// configLost records that a node has lost its configuration, for example in a restart.
 func (m *machine) configLost(bucket, node string) []effect {
 	for _, name := range []string{bucket, NodeList} {
 		pub := m.publication(name)

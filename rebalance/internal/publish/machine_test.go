@@ -21,7 +21,7 @@ func mapOf(revision int64, servers ...string) config {
 	return config{revision: revision, servers: servers}
 }
 
-// publishing has a map of revision 1 with nodes a and b under way to both of them.
+// publishing returns a machine that is sending revision 1 of a map to its two nodes, a and b.
 func publishing(t *testing.T) *machine {
 	t.Helper()
 	m := newMachine(0)
@@ -114,7 +114,7 @@ func TestANodeThatHasLostItsMapIsSentItAgain(t *testing.T) {
 	assert.Empty(t, m.configLost("orders", "c"))
 }
 
-// A node that leaves while it lacks a map that it is in is given that one, and no other.
+// A leaving node still gets the last map that lists it, but no later one.
 func TestALeavingNodeGetsTheLastMapThatListsIt(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}
 	m := publishing(t)
@@ -142,7 +142,7 @@ func TestAnAttemptBegunBeforeTheRepeatTimerDoesNotCountAsTheRepeat(t *testing.T)
 	assert.Empty(t, m.mapSent(a, 2, nil))
 }
 
-// The list of nodes may be read when a bucket has other servers that no reading of the bucket sees.
+// The list of nodes may reflect a set of servers that no read of the bucket ever sees.
 func TestTheNodeListIsReadAgainIfItDisagreesWithABucket(t *testing.T) {
 	list := func(revision int64, servers ...string) config {
 		return config{revision: revision, servers: servers, byBucket: map[string][]string{"orders": servers}}
@@ -168,8 +168,7 @@ func TestTheNodeListIsReadAgainIfItDisagreesWithABucket(t *testing.T) {
 	assert.NotContains(t, m.mapRead("orders", mapOf(2, "a", "b"), nil), readMap{NodeList}, "as it was read")
 }
 
-// Whatever changes, fails and dies in whatever order: everybody who asks is answered once and truly, and in the end every server
-// has the newest, also if what was given up arrives late.
+// For any order of changes, failures and crashes, every caller gets exactly one correct answer, and every server ends up with the newest map, even if abandoned attempts arrive late.
 func TestPublisherMachineInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := &publisherHistory{t: t, open: map[int]question{}, held: map[target]int64{}, taken: map[target]int64{}}
@@ -222,7 +221,7 @@ type publisherTimer struct {
 	gone bool // its delivery was dropped
 }
 
-// arrival is what is left of an attempt that was given up.
+// arrival is an abandoned attempt that may still reach its node.
 type arrival struct {
 	due  time.Duration
 	sent sendMap
@@ -242,7 +241,7 @@ func (h *publisherHistory) change() {
 	}
 }
 
-// die begins with a new machine: what the old one was doing is given up, and may arrive late.
+// die replaces the machine. The old one's attempts are abandoned, and may arrive late.
 func (h *publisherHistory) die() {
 	for len(h.sends) > 0 {
 		h.giveUp(h.pickSend())
@@ -323,7 +322,7 @@ func (h *publisherHistory) giveUp(sent sendMap) {
 	}
 }
 
-// pass lets time go by, to whatever is due first.
+// pass advances the clock to the next due timer.
 func (h *publisherHistory) pass(pause time.Duration) {
 	end := h.now + pause
 	for {

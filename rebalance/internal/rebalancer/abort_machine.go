@@ -25,7 +25,7 @@ type abortMachine struct {
 	restarts  int
 }
 
-// verdict is what the rebalancer has to do. The zero verdict lets it carry on.
+// verdict is the rebalancer's next action. The zero verdict lets it carry on.
 type verdict struct {
 	action action
 	cause  error

@@ -45,7 +45,7 @@ type Tracker struct {
 	report cluster.Report
 
 	machine *progress.Machine
-	// carriedBefore is the traffic of earlier moves. fileBytes is what engines have copied as files, which no replication sees.
+	// carriedBefore is the traffic of earlier moves. fileBytes is the data that engines have copied as files, which no replication sees.
 	carriedBefore, fileBytes uint64
 	// inMoves means that vbuckets are being moved.
 	inMoves bool
@@ -80,7 +80,7 @@ func (t *Tracker) BeginBucket(c *actors.Context, name string) {
 	t.show(c)
 }
 
-// observe records what msg says about the moves. It returns false if msg is not about them.
+// observe updates the moves from msg. It returns false if msg is not about them.
 func (t *Tracker) observe(c *actors.Context, msg any) bool {
 	now := c.Clock().Now()
 	machine := t.machine

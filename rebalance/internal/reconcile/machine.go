@@ -51,14 +51,14 @@ func (s Step) String() string {
 
 func (s Step) key() string { return fmt.Sprint(s.Kind, s.Nodes, s.Leaving, s.Save) }
 
-// Machine remembers what a status doesn't show. The zero value is ready to use.
+// Machine keeps the state that a status doesn't show. The zero value is ready to use.
 type Machine struct {
 	// situation sums up the nodes. When it changes, earlier failures say nothing about a new attempt.
 	situation string
 	failures  map[string]failure
 	// refused says why nodes could not be given their wanted addresses.
 	refused map[string]error
-	// unrelated says of each reported loss whether a member is known not to have the missing writes.
+	// unrelated records for each reported loss whether a member is known not to have the missing writes.
 	unrelated map[lossOn]bool
 	// rejoining are the members that were outside a map, and may still have copies from before.
 	rejoining map[string]bool

@@ -72,7 +72,7 @@ func TestCommandsDoNotWaitForACancelledStart(t *testing.T) {
 	})
 }
 
-// The fake agent leaves out what the manager says it knows.
+// The fake agent omits values that the manager already has.
 func TestAnUnchangedAnswerIsNotSentAgain(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		admits, known := false, []string{}
@@ -276,7 +276,7 @@ func TestACommandOutlivesAFailedConnectionAttempt(t *testing.T) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
 		synctest.Wait()
 		n1.stop()
-		hangs := n1.network.Listen("n1") // and accepts nobody
+		hangs := n1.network.Listen("n1") // and accepts no connections
 		actortest.Elapse(time.Second)
 		answered := w.ask("orders", "n1", workercmd.SetStream{Token: token, VB: 1, Producer: "n0"})
 		n1.mu.Lock()

@@ -269,7 +269,7 @@ func (p *peer) disconnect(s *session) {
 	}
 }
 
-// report is what an agent has reported in its answers.
+// report accumulates the state from an agent's answers.
 type report struct {
 	last wire.Report
 	at   time.Time

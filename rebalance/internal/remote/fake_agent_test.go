@@ -47,7 +47,7 @@ type fakeAgent struct {
 	network *memnet.Network
 	server  *http.Server
 	session string
-	// answers has the answers to requests that are not about the session itself, by name. The others are answered with nothing.
+	// answers has the answers to requests that are not about the session itself, by name. Other requests get an empty answer.
 	answers map[string]func(r wire.Request) (any, error)
 	asked   []string
 	events  []wire.Event
@@ -61,7 +61,7 @@ type fakeAgent struct {
 	agentState
 }
 
-// agentState is what tests look at.
+// agentState is the state that tests inspect.
 type agentState struct {
 	sessions int
 	cluster  string
@@ -380,7 +380,7 @@ func (w *world) give(bucket, node string, c workercmd.Command) <-chan workercmd.
 	return answered
 }
 
-// ask is give, and also waits until the command has been sent.
+// ask is like give, but also waits until the command has been sent.
 func (w *world) ask(bucket, node string, c workercmd.Command) <-chan workercmd.Answer {
 	defer awaitOrders()
 	return w.give(bucket, node, c)

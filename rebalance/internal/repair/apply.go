@@ -135,8 +135,7 @@ func (p *phases) newStatesFirst(node string, states []workercmd.CopyState) {
 	slices.SortStableFunc(states, func(a, b workercmd.CopyState) int { return rank(a) - rank(b) })
 }
 
-// rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its
-// engine was restarted and has only what was on disk, so the engine's own failover log is right.
+// rememberPromotions records how much data each new active had if some of it was not on disk. If a copy has less by now, its engine was restarted and only has its persisted data, so the engine's own failover log is right.
 func (p *phases) rememberPromotions(ctx context.Context, node string, states []workercmd.CopyState) {
 	copies := p.answers[node].Copies
 	var promoted []uint16

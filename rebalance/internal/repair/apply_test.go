@@ -119,7 +119,7 @@ func TestANodeThatFreezesAfterItsPromotionIsAskedOnce(t *testing.T) {
 	assert.Equal(t, 1, asked)
 }
 
-// The copies are compared again because of one replica. Meanwhile the active may be killed, and the other replica must not follow it back.
+// The copies are compared again because of one replica. Meanwhile the active may be killed, and the other replica must not roll back with it.
 func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 	chain := vbmap.Chain{"n1", "n2", "n3"}
 	var mu sync.Mutex

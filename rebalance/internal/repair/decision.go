@@ -16,7 +16,7 @@ type Decision struct {
 	// Hold is why the vbucket must not be changed, or nil. With a hold, Chain is the current chain, the fields below it are
 	// empty, and streams that are up stay up.
 	Hold *Hold
-	// Chain is what the map must say before any action is carried out. It is as long as the current chain.
+	// Chain must be stored in the map before any action is carried out. It is as long as the current chain.
 	Chain vbmap.Chain
 	// Actions are carried out before Streams are opened. There is at most one per node, and they are sorted by node. It is safe
 	// to run them in any order, concurrently, or only some of them. Streams that are not in Streams must be closed first.
@@ -40,7 +40,7 @@ func (d *Decision) demotes() bool {
 // Action changes the copy of one node.
 type Action struct {
 	Node string
-	// State is what the copy becomes. [mcbp.VBucketMissing] deletes it; any other creates it if there is none.
+	// State is the copy's new state. [mcbp.VBucketMissing] deletes it; any other creates it if there is none.
 	State mcbp.VBucketState
 	// Topology is the chain that durable writes to a new active must wait for.
 	Topology [][]string

@@ -23,13 +23,13 @@ import (
 
 // Decisions must be right in states that nobody has thought of. So all states of three nodes can be tried, and with fewer
 // histories those of four: every chain, every fast-forward chain, every state and a few histories for each copy, every set of silent
-// nodes. The decisions are carried out on a model of the nodes, completely and in part, and the tests check what must never happen.
+// nodes. The decisions are carried out on a model of the nodes, completely and in part, and the tests check the invariants.
 
-// modelCopy is a copy as a node has it. The model knows every single write.
+// modelCopy is a node's copy in the model. The model knows every single write.
 type modelCopy struct {
 	Copy
 	writes writes
-	// excluded says that others have all that the copy has confirmed.
+	// excluded means that other copies have every write that this one has confirmed.
 	excluded bool
 }
 
@@ -109,7 +109,7 @@ func (w writes) upTo(seqno uint64) (kept writes) {
 	return kept
 }
 
-// counting returns the writes that the copy can be relied on for: of an incomplete snapshot it may lack any.
+// counting returns the writes that the copy is certain to have. It may lack any write of an incomplete snapshot.
 func (c modelCopy) counting() writes { return c.writes.upTo(c.content()) }
 
 // durable returns the writes that were acknowledged as durable, as far as the copy can know.
@@ -140,7 +140,7 @@ func chainsOf(nodes []string, length int) []vbmap.Chain {
 	return chains
 }
 
-// chainsInForce has every chain of up to three members. Names mean nothing, so that one order stands for all.
+// chainsInForce has every chain of up to three members. Names are symmetric, so one order covers all.
 func chainsInForce() []vbmap.Chain {
 	return []vbmap.Chain{
 		{"A"},
@@ -217,7 +217,7 @@ func TestNoDecisionLosesDurableWrites(t *testing.T) {
 	checkDecisions(t, troubledCopies(), troubledCopies(), troubledCopies())
 }
 
-// The same if others have all that the second node has confirmed. Its other data blocks no repair.
+// The same holds if other copies have every write that the second node has confirmed. Its other data blocks no repair.
 func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	t.Parallel()
 	second := troubledCopies()
@@ -227,13 +227,13 @@ func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	checkDecisions(t, troubledCopies(), second, troubledCopies())
 }
 
-// After an interrupted move, the map and the states of the copies are from different times. Whatever they are: in the end exactly one
+// After an interrupted move, the map and the states of the copies are from different times. For any of them, in the end exactly one
 // copy is active, no acknowledged write is lost, the chain is as long as before, and another run changes nothing.
 func TestHistory_22_TheJanitorRepairsEveryInterruptedMove(t *testing.T) {
 	t.Parallel()
 	var candidates []modelCopy
 	for i, c := range modelCopies() {
-		// Of each state: empty, all of the first branch, and a branch of its own; pending has none.
+		// For each state except pending: an empty copy, one with the whole first branch, and one with its own branch.
 		if kept := [...]int{0, 1, 3, 4, 6, 8, 9, 13, 14, 16, 17}; slices.Contains(kept[:], i) {
 			candidates = append(candidates, c)
 		}
@@ -241,7 +241,7 @@ func TestHistory_22_TheJanitorRepairsEveryInterruptedMove(t *testing.T) {
 	checkDecisions(t, candidates, candidates, candidates, candidates)
 }
 
-// namesInOrder says that the members of fast that are not in chain come by name: the other orders are the same again.
+// namesInOrder reports whether the members of fast that are not in chain are sorted by name. Other orders are equivalent.
 func namesInOrder(chain, fast vbmap.Chain) bool {
 	others := lists.Exclude(fast, chain...)
 	for i, node := range others {
@@ -364,7 +364,7 @@ func (m *janitorModel) checkHold(d Decision) error {
 	if len(d.Actions) > 0 || len(d.Streams) > 0 || d.Again || !d.Chain.Equal(m.chain) {
 		return fmt.Errorf("held and changed: %+v", d)
 	}
-	// Nothing but contradicting data may keep a vbucket from being repaired when all nodes answered.
+	// If all nodes have answered, only conflicting data may prevent a repair.
 	var all writes
 	for _, c := range m.copies {
 		all |= c.writes
@@ -577,7 +577,7 @@ func TestJanitorDecisionWithoutAFailedOverNode(t *testing.T) {
 					}
 					want := Decide(reduced)
 					if want.Hold != nil {
-						want.Chain = chain // the one in force is not touched
+						want.Chain = chain // the current chain is not changed
 					}
 					if !assert.ObjectsAreEqual(want, Decide(answers)) || !assert.ObjectsAreEqual(want, Decide(silent)) {
 						require.Failf(t, "it counts", "%+v: %+v, not %+v", answers, Decide(answers), want)

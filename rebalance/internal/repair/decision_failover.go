@@ -19,11 +19,11 @@ type FailoverCase struct {
 	// RiskDurable accepts the loss of durable writes, if a survivor is in sync.
 	RiskDurable bool
 	// Emptied means that the failed-over nodes' copies are proved gone, so that waiting saves nothing.
-	// The best survivor takes over, whatever it lacks. If there is none, the vbucket is recreated.
+	// The best survivor takes over, even if it lacks data. If there is none, the vbucket is recreated.
 	Emptied bool
 	// Fed maps each survivor that still replicates the vbucket from a failed-over node to that node.
 	Fed map[string]string
-	// Lacks is what the surviving copies may be missing, and Endangered what the active may abort if it loses its majority. Both may be nil.
+	// Lacks describes the writes that the surviving copies may be missing, and Endangered those that the active may abort if it loses its majority. Both may be nil.
 	Lacks, Endangered *cluster.PossibleLoss
 }
 
@@ -184,7 +184,7 @@ func (v *view) most(nodes []string) string {
 	})
 }
 
-// ReadmitCase is what is known about one vbucket when nodes join the bucket that may still have old copies, such as nodes that
+// ReadmitCase describes one vbucket when nodes join the bucket that may still have old copies, such as nodes that
 // were failed over and are added back.
 type ReadmitCase struct {
 	Chain vbmap.Chain

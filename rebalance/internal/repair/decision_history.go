@@ -7,7 +7,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Copy is what a server reported about its copy. The zero value means that there is no copy.
+// Copy is a server's report of its copy. The zero value means that there is no copy.
 type Copy struct {
 	State mcbp.VBucketState
 	// Topology is the last topology that the copy was given.

@@ -15,7 +15,7 @@ func unfinished(c Copy, complete uint64) Copy {
 	return c
 }
 
-// What one copy has of another, by failover logs as engines write them.
+// Checks how much history two copies share, with failover logs as engines write them.
 func TestHistoryContains(t *testing.T) {
 	branch := func(state mcbp.VBucketState, high uint64, entries ...uint64) Copy {
 		var log []kv.FailoverEntry

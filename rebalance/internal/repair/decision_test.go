@@ -20,7 +20,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// TestDecisions runs the cases in testdata: what is found of a vbucket, and what is decided. The commands:
+// TestDecisions runs the cases in testdata: the state of a vbucket, and the expected decision. The commands:
 //
 //	janitor map=(A, B) [fast-forward=(C, B)] [failed-over=(C)] [replaced=(C)] [unfenced=(C)] [silent=(B)] [NODE=(COPY)]...
 //		[behind=(B)] [forgot=(C)] [excluded=(C)]    copies with a gap

@@ -148,7 +148,7 @@ func (m *model) release(writes func(modelChange) bool) {
 	m.promised = slices.DeleteFunc(slices.Clone(m.promised), writes)
 }
 
-// failOver does what the command does: it checks first, and reports what an unsafe failover would lose.
+// failOver simulates the command: it checks first, and reports what an unsafe failover would lose.
 func (m *model) failOver(nodes []string, unsafe bool) {
 	single := m.faults == 1
 	m.manage(func(ctx context.Context, r *Repairer) {
@@ -275,7 +275,7 @@ func (m *model) seemsWell() (well bool) {
 	return well
 }
 
-// deliver passes on what waits in a node's link, if that works.
+// deliver delivers the data that is queued in a node's link, unless the link is broken.
 func (m *model) deliver(n *engineNode) {
 	if !n.receives(n.wanted) {
 		return
@@ -290,13 +290,13 @@ func (m *model) deliver(n *engineNode) {
 	}
 }
 
-// mend ends the faults of a node's links. A link that has carried nothing yet can't be told from one that still hangs.
+// mend ends the faults of a node's links. A link that has carried nothing yet can't be distinguished from one that still hangs.
 func (m *model) mend(n *engineNode) {
 	n.hangs, n.slow = false, false
 	m.deliver(n)
 }
 
-// intrude is what a rebalance or a manager of an older release does to exclusions.
+// intrude simulates the effect of a rebalance or an older manager on exclusions.
 func (m *model) intrude() {
 	m.epoch++
 	m.serving().topology = [][]string{m.chain.Clone()}
@@ -341,7 +341,7 @@ func (m *model) restore(name string) {
 	m.start(name, backup)
 }
 
-// step is something that can happen next.
+// step is a possible next event.
 type step struct {
 	name string
 	kind stepKind
@@ -402,7 +402,7 @@ func (m *model) steps() (all []step) {
 	return all
 }
 
-// after returns the next state. It has the promise that is broken, if any.
+// after returns the next state. It includes the violated invariant, if any.
 func (m model) after(s step) model { //nolint:gocritic // the copy is the point
 	s.do(&m)
 	m.listen()
@@ -456,7 +456,7 @@ func (s *story) check(t *testing.T) *story {
 	return s
 }
 
-// follow takes those of some steps that are possible, until a promise is broken.
+// follow takes the given steps, skipping impossible ones, until an invariant is violated.
 func (s *story) follow(names ...string) *story {
 	for _, name := range names {
 		steps := s.steps()

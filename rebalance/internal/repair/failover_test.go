@@ -42,13 +42,13 @@ func (claimedMaps) NextEpoch(context.Context) (uint64, error)              { ret
 func (claimedMaps) Claim(context.Context, string, uint64) error            { return nil }
 func (m claimedMaps) Get(context.Context, string) (store.BucketDoc, error) { return m.doc, nil }
 
-// A takeover by the lost node could still make it active after the others have been asked who is.
+// A takeover by the lost node could still make it active after the others have been polled.
 func TestTakeoversByAnUnreachableNodeEndBeforeTheSurvivorsArePolled(t *testing.T) {
 	chains := vbmap.Map{{"n1", "n2"}, {"n2", "n1"}}
 	for name, c := range map[string]struct {
 		target vbmap.Map
 		nodes  []string
-		want   []string // who is asked to end takeovers
+		want   []string // the nodes that are asked to end takeovers
 		ready  []string
 		waits  time.Duration
 	}{

@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// poll is what the nodes reported about a bucket's copies at one time.
+// poll holds the nodes' reports on a bucket's copies at one time.
 type poll struct {
 	*run
 	asked     time.Time

@@ -20,7 +20,7 @@ func TestQuiescingCountsTheChangesThatNoReplicaHas(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		active kv.VBucketInfo
-		// n1 and n2 have received so much; 0 is a copy without a stream.
+		// The seqnos that n1 and n2 have received; 0 means a copy without a stream.
 		n1, n2 uint64
 		want   uint64
 	}{

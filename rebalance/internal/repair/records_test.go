@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// keptGaps are those in the store, by bucket.
+// keptGaps are the gap records in the store, by bucket.
 type keptGaps struct {
 	currentMaps
 	of map[string]string

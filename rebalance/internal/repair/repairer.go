@@ -67,7 +67,7 @@ type Maps interface {
 	Get(ctx context.Context, bucket string) (store.BucketDoc, error)
 	NextEpoch(ctx context.Context) (uint64, error)
 	Claim(ctx context.Context, bucket string, epoch uint64) error
-	// Check returns an error if the map is older than what the nodes have. It is called once before anything is done, without
+	// Check returns an error if the map is older than the nodes' maps. It is called once before anything is done, without
 	// copies, and then with the copies of each round.
 	Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error
 	UpdateChains(ctx context.Context, bucket string, epoch uint64, changes ...store.ChainChange) error
@@ -98,7 +98,7 @@ func New(e Env) *Repairer {
 	return &Repairer{Env: e, now: time.Now}
 }
 
-// Result is what was done to one bucket.
+// Result is the outcome for one bucket.
 type Result struct {
 	// Epoch is 0 if nothing had to be changed.
 	Epoch uint64

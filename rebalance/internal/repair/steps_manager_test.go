@@ -26,7 +26,7 @@ import (
 // The manager of steps_test.go. Its operations call the production code in the order in which packages failover, rebalancer and autofailover
 // do, and turn each of its requests into a command.
 
-// operation is something that the manager does from beginning to end, unless it dies.
+// operation is a task that the manager runs to completion, unless it dies.
 type operation struct {
 	// kind is one of the cases of [manager.run].
 	kind string
@@ -40,7 +40,7 @@ type manager struct {
 	*repair.Repairer
 	operation
 	now time.Time
-	// send waits for the reply to a command. A silent command is no step: nothing happens between the last one and it.
+	// send waits for the reply to a command. An unanswered command is not a separate step: nothing happens between it and the previous one.
 	send func(to string, c command, silent bool) reply
 	// epoch is the bucket's. It only grows with a rebalance, so that other operations can lead back to a known state.
 	epoch uint64

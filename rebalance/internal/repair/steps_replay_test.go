@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/repair"
 )
 
-// A search has to try many futures of one state, but a goroutine can't be copied. It needn't be: what an operation does next depends only on the
+// A search has to try many continuations of one state, but a goroutine can't be copied. It needn't be: what an operation does next depends only on the
 // manager's memory at its beginning, and on the replies since. So each such point is computed once, by running the operation with these replies.
 // Going one reply further needs no new run.
 

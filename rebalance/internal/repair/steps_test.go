@@ -35,7 +35,7 @@ var (
 	walks          = flag.Int("steps.walks", long.Choose(10, 20), "try this many random stories with up to five faults in each scene")
 )
 
-// scene is a cluster, and what it is about to do.
+// scene is a cluster and the operation that it is about to run.
 type scene struct {
 	name string
 	// chain is the vbucket's, and spare a node without a copy.
@@ -43,7 +43,7 @@ type scene struct {
 	// before are names of events that lead to the first state. first is the operation that is then under way, if any.
 	before []string
 	first  operation
-	// faults counts those that last from before.
+	// faults counts the faults that are already present.
 	faults uint8
 	// returns means that nodes that were failed over may be added back.
 	returns bool
@@ -97,8 +97,7 @@ func scenes() (all []scene) {
 	return append(all, scene{name: "takeover/0", chain: "a", spare: "e", first: operation{"move", "e"}})
 }
 
-// In each case a comes back without a durable write, and then takes a change with the same seqno. Older files only show by what the manager or a
-// replica has seen, and only until the engine is restarted again. So the manager has noticed them before any further fault.
+// In each case a comes back without a durable write, and then takes a change with the same seqno. Older files can only be detected from seqnos that the manager or a replica has seen, and only until the engine restarts again. So the manager has noticed them before any further fault.
 var (
 	crashAndTouch      = []string{"all confirm a write", "the engine of a dies", "all faults end", "a document is touched on a"}
 	olderFilesAndTouch = []string{"all confirm a write", "a starts with older files", "a document is touched on a"}
@@ -106,7 +105,7 @@ var (
 	olderFilesFound    = slices.Concat(olderFilesAndTouch[:1], []string{"time passes", "begin janitor"}, olderFilesAndTouch[1:], withoutB)
 )
 
-// budget is what may still happen in a story. Without one, there would be no end of states.
+// budget limits the events that may still happen in a story. Without it, the state space would be infinite.
 type budget struct{ faults, writes, touches, waits, operations uint8 }
 
 // state is a world and its manager.
@@ -245,7 +244,7 @@ func (x *explorer) steps(s *state, r request, try attempt) {
 	try(done != s.world && mayBeLate, of("NODE: COMMAND is delayed", true), func(s *state) { s.arrive(r.to); s.node(r.to).late = r.command; fail(s) })
 }
 
-// operations tries what the manager may begin.
+// operations explores the operations that the manager may start.
 func (x *explorer) operations(s *state, try attempt) {
 	begin := func(possible bool, kind, nodes string) {
 		o := operation{kind, nodes}
@@ -294,7 +293,7 @@ func (x *explorer) involves(s *state, node string) bool {
 	return next.to == node || next.nodes == node && (next.verb == "stream" || next.verb == "take over")
 }
 
-// traffic tries what the network may do without a fault.
+// traffic explores fault-free network events.
 func (x *explorer) traffic(s *state, try attempt) {
 	behind := false
 	for i := range s.nodes {
@@ -358,7 +357,7 @@ func (x *explorer) faults(s *state, try attempt) {
 	}
 }
 
-// recoveries tries the ends of faults: of all at once, and in a walk also of those of one node.
+// recoveries explores the end of all faults at once and, in a random walk, of one node's faults.
 func (x *explorer) recoveries(s *state, try attempt) {
 	end := func(nodes string, e event) {
 		faulty := func(node rune) bool { n := s.node(string(node)); return !n.answers() || n.hangs }
@@ -480,7 +479,7 @@ func formatStory(story []passage) string {
 // search visits all states depth first, because the next step of an operation that is running is the cheapest. It returns their number.
 func (x *explorer) search(t *testing.T, first *state) int {
 	t.Helper()
-	seen := map[uint64]uint8{} // one more than the most operations that were left in a state
+	seen := map[uint64]uint8{} // the highest remaining number of operations seen in each state, plus 1
 	var story []passage
 	var visit func(e event, s *state)
 	visit = func(e event, s *state) {

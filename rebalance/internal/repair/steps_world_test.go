@@ -292,7 +292,7 @@ func (w *world) setState(name string, state mcbp.VBucketState, topology string) 
 	n.state, n.topology = state, topology
 }
 
-// kill stops an engine, which loses what isn't on its disk.
+// kill stops an engine, which loses its unpersisted data.
 func (w *world) kill(name string) {
 	n := w.node(name)
 	w.disconnect(name)
@@ -506,7 +506,7 @@ func (w *world) anyHas(change string) bool {
 // These get commands as nodes do.
 const theStore, theHealthCheck = "store", "health"
 
-// health is what the manager knows of each engine without asking it.
+// health is the manager's view of each engine without querying it.
 type health [len(nodeNames)]struct {
 	audible bool
 	noticed uint8

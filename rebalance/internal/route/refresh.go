@@ -54,7 +54,7 @@ func (c *Client) Map(ctx context.Context) (*Map, error) {
 	return nil, gaveUp(ctx, fmt.Sprintf("the map of bucket %q", c.opts.Bucket), last)
 }
 
-// explainsBetter reports whether err should replace an earlier error. A node's answer says more than a failed dial, which says more than a timeout.
+// explainsBetter reports whether err should replace an earlier error. A node's answer is more informative than a dial error, and a dial error more than a timeout.
 func explainsBetter(err, earlier error) bool {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return false

@@ -66,7 +66,7 @@ type Progress struct {
 	replicas     map[Replica]*replica
 }
 
-// replica is what has been seen of one replica.
+// replica holds the observations of one replica.
 type replica struct {
 	verdict Verdict
 	// goal is the active's seqno when it was first seen. high is the replica's last seqno, and since is when it got there.
@@ -145,7 +145,7 @@ func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (fina
 	return waited
 }
 
-// Verdicts returns what is known of all replicas, by vbucket.
+// Verdicts returns the verdicts on all replicas, by vbucket.
 func (p *Progress) Verdicts() []Verdict {
 	verdicts := make([]Verdict, 0, len(p.replicas))
 	for _, r := range p.replicas {

@@ -241,7 +241,7 @@ type Persisted struct {
 	Again bool `json:"again"`
 }
 
-// Backfill is what a producer says about a stream. Status is the engine's own word. Items is an estimate, and only valid with some statuses.
+// Backfill is a producer's report on a stream. Status is the status as the engine reports it. Items is an estimate, and only valid with some statuses.
 type Backfill struct {
 	Status string `json:"status"`
 	Items  uint64 `json:"items"`

@@ -16,7 +16,7 @@ type Queued struct {
 	reach  reach
 }
 
-// reach is what a change may affect: a vbucket, or [anyVBucket].
+// reach is the scope of a change: a vbucket, or [anyVBucket].
 type reach int
 
 const anyVBucket reach = -1

@@ -139,7 +139,7 @@ func (w *waiter) open(ctx context.Context) (*Store, error) {
 	}
 }
 
-// try opens the store if nobody has it. It returns neither store nor error if we have to wait.
+// try opens the store if no other manager holds it. It returns neither store nor error if we have to wait.
 func (w *waiter) try(ctx context.Context) (*Store, error) {
 	unfit, profile := w.Fitness(), w.Profile()
 	leader, err := w.elect(ctx, profile, unfit != nil)

@@ -72,7 +72,7 @@ func lead(t *testing.T, l *link, name string) *Store {
 	return s
 }
 
-// put writes a value, whatever the key had.
+// put writes a value unconditionally.
 func put(t *testing.T, s store.Store, key, value string) error {
 	t.Helper()
 	_, revision, _ := s.Get(t.Context(), key)
@@ -80,7 +80,7 @@ func put(t *testing.T, s store.Store, key, value string) error {
 	return err
 }
 
-// content is what a store has, without revisions.
+// content returns a store's entries, without revisions.
 func content(t *testing.T, s store.Store) map[string]string {
 	t.Helper()
 	entries, err := s.List(t.Context(), "")
@@ -174,7 +174,7 @@ func TestWaitingEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// Whatever write is lost, or its answer, or arrives when nobody expects it any more: callers and the next manager notice nothing.
+// Lost writes, lost answers and late writes are invisible to callers and to the next manager.
 func TestAWriteSurvivesALostAnswer(t *testing.T) {
 	for _, f := range []fate{unheard, unsaid, belated} {
 		for lost, hit := 1, true; hit; lost++ {
@@ -216,7 +216,7 @@ func TestAWriteSurvivesALostAnswer(t *testing.T) {
 	}
 }
 
-// A manager stands still for a minute, in the middle of a write or between two. When it wakes, another leads, and nothing of it is written.
+// A manager stands still for a minute, in the middle of a write or between two. When it resumes, another manager leads, and none of its writes succeeds.
 func TestAManagerThatWakesUpWritesNothing(t *testing.T) {
 	for _, during := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
@@ -303,7 +303,7 @@ func TestAFullEtcdFailsOnlyTheWrite(t *testing.T) {
 		actortest.Elapse(time.Minute)
 		require.False(t, isLost(s), "leases are renewed")
 
-		// An earlier try without an answer has arrived, or not.
+		// An earlier, unanswered attempt may or may not have been applied.
 		for value, f := range map[string]fate{"3": unheard, "4": unsaid} {
 			etcd.edit(func() { etcd.full = false })
 			next := l.writes + 1
@@ -547,7 +547,7 @@ func TestTheLeaderListsItsStandbysAndAHealthyOneTakesOver(t *testing.T) {
 		s = <-fit.opened
 		assert.Equal(t, both[:1], standbys(s))
 		require.NoError(t, s.Close())
-		s = <-unfit.opened // better than none
+		s = <-unfit.opened // an unfit leader is better than none
 		assert.Empty(t, standbys(s))
 		require.NoError(t, s.Close())
 	})

@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// fakeEtcd does what etcd does with our calls.
+// fakeEtcd simulates the part of etcd's API that we use.
 type fakeEtcd struct {
 	mu     sync.Mutex
 	values map[string]string
@@ -28,7 +28,7 @@ func newFakeEtcd() *fakeEtcd {
 	return &fakeEtcd{values: map[string]string{}, leases: map[int64]time.Time{}, owned: map[string]int64{}}
 }
 
-// edit changes something behind the managers' backs.
+// edit changes etcd without the managers' knowledge.
 func (e *fakeEtcd) edit(change func()) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -102,26 +102,26 @@ func (e *fakeEtcd) write(conditions []pair, changes []change) (held bool, found 
 	return true, nil, nil
 }
 
-// fate is what happens to a call.
+// fate is the simulated outcome of a call.
 type fate int
 
 const (
 	answered fate = iota
-	unheard       // it doesn't arrive
-	unsaid        // it arrives, and its answer doesn't
+	unheard       // the request is lost
+	unsaid        // the request is applied, but its answer is lost
 	belated       // it arrives when the caller has given up
 )
 
 // link is how a manager reaches etcd.
 type link struct {
 	*fakeEtcd
-	// fate decides on a write, and counts from 1. Without it, all are answered.
+	// fate chooses the outcome of each write; writes are numbered from 1. Without it, all are answered.
 	fate func(write int) fate
 
 	mu     sync.Mutex
 	cut    bool
 	writes int
-	// frozen holds up all calls, and whoever makes them, until it is closed.
+	// frozen blocks all calls until it is closed.
 	frozen chan struct{}
 }
 
@@ -133,7 +133,7 @@ func (l *link) set(change func()) {
 
 var _ calls = (*link)(nil)
 
-// call does something in etcd, if it gets there.
+// call runs an operation in etcd, unless the request is lost.
 func (l *link) call(ctx context.Context, f fate, do func() error) error {
 	l.mu.Lock()
 	cut, frozen := l.cut, l.frozen

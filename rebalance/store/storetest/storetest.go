@@ -264,7 +264,7 @@ func testSlowWatch(t *testing.T, s store.Store) {
 			assert.Equal(t, fmt.Sprint(writes-1), string(change.Value))
 		}
 	}
-	assert.Less(t, seen, writes, "what nobody took is not kept")
+	assert.Less(t, seen, writes, "undelivered changes are discarded")
 	assert.Positive(t, seen)
 }
 

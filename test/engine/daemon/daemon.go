@@ -131,7 +131,7 @@ func writeJSON(path string, content object) error {
 	return os.WriteFile(path, text, 0o600)
 }
 
-// given are the addresses that somebody has got, who may not listen there yet.
+// given are the addresses that were handed out, and may not be in use yet.
 var given sync.Map
 
 // FreeAddress returns a local address on which nobody listens and which the system never assigns to an outgoing

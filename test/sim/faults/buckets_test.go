@@ -115,7 +115,7 @@ func (w *world) fill(b *bucket) {
 	}
 }
 
-// fitsOn reports whether so many nodes certainly have room for all copies.
+// fitsOn reports whether that many nodes certainly have room for all copies.
 func (b bucket) fitsOn(nodes int) bool {
 	copies := vbuckets * min(b.Replicas+1, nodes)
 	return (copies+nodes-1)/nodes*b.share <= fullest

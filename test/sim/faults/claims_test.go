@@ -18,7 +18,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// The ledger judges what happens to writes. This file judges what the manager says: its status, metrics, reports and advice.
+// The ledger checks that writes survive. This file checks the manager's output: its status, metrics, reports and advice.
 
 const (
 	// healthyFor is how long a status without problems must last, and how old the last fault must be, before it promises durable writes.
@@ -94,7 +94,7 @@ func (w *world) checkHealthy() {
 	}
 }
 
-// failing tries something on vbuckets in parallel, and returns those on which it doesn't succeed in time.
+// failing tries an operation on vbuckets in parallel, and returns those on which it doesn't succeed in time.
 func (w *world) failing(vbs []vbucket, timeout time.Duration, try func(*client, vbucket) bool) []vbucket {
 	var all sync.WaitGroup
 	works := make([]bool, len(vbs))
@@ -185,7 +185,7 @@ func (w *world) checkUnusable() {
 	}
 }
 
-// checkAdvised requires that a cluster which isn't whole heals, or says what to do.
+// checkAdvised requires that a cluster which is degraded either heals or gives advice.
 func (w *world) checkAdvised() {
 	w.counts.claims.add("heals or has advice")
 	var broken []vbucket
@@ -211,7 +211,7 @@ func (w *world) hasRemedy(at vbucket) bool {
 	return slices.ContainsFunc(explanation.Findings, func(f rebalance.Finding) bool { return len(f.Remedies) > 0 })
 }
 
-// probe finds out what vbuckets can do, and returns a check that they still can after an advised command. It makes no demands on durable writes where
+// probe records which operations each vbucket accepts, and returns a check that it still accepts them after an advised command. It makes no demands on durable writes where
 // the network has a fault: replicas that work are given up if the manager can't reach them, and it doesn't know which links a new chain will lack.
 // Nor can it foresee that it will lose touch with a new active, if the fault is too recent for a poll to have shown it.
 func (w *world) probe() (checkHarmless func(command string)) {

@@ -135,7 +135,7 @@ func (w *world) startWriters() (stop func()) {
 			defer ticker.Stop()
 			for turn := 0; ctx.Err() == nil; turn++ {
 				if !w.isLull() {
-					_ = c.write(all[turn%len(all)], level) // a failed write promises nothing
+					_ = c.write(all[turn%len(all)], level) // a failed write gives no guarantee
 				}
 				<-ticker.C
 			}
@@ -167,7 +167,7 @@ func (w *world) writeWithOldMaps(ctx context.Context) {
 			previous[at], current[at] = current[at], active
 		}
 		if c.only = previous[at]; c.only != "" {
-			_ = c.write(at, mcbp.DurabilityMajority) // a failed write promises nothing
+			_ = c.write(at, mcbp.DurabilityMajority) // a failed write gives no guarantee
 		}
 		<-ticker.C
 	}

@@ -91,7 +91,7 @@ type world struct {
 	history
 	// quiet means that the clients make no changes.
 	quiet atomic.Bool
-	// restarts tells the clients with sessions of engines that have started again, and touches counts their touches.
+	// restarts notifies the clients with sessions when an engine has restarted, and touches counts their touches.
 	restarts chan string
 	touches  atomic.Uint32
 	// discards means that the operator gives up diverged copies that are in the way of a rebalance.
@@ -127,8 +127,7 @@ type machine struct {
 	badDisk, deaf, withholds *fault.Fault
 	// diskFails and consumersHang are set during those faults, also for a real engine.
 	diskFails, consumersHang bool
-	// condition is as of the last step, and changed is when it began. The last period in which the
-	// machine worked and that has ended went from recovered to failed.
+	// condition is as of the last step, and changed is when it began. recovered and failed are the start and end of the machine's last completed period of uptime.
 	condition                  condition
 	changed, recovered, failed time.Time
 	// ballast is the file that fills the small disk of a real engine.
@@ -246,7 +245,7 @@ func (w *world) relays() (names []string) {
 // saveFiles copies an engine's files, whether it runs or not.
 func (w *world) saveFiles(m *machine) {
 	elapse(0)
-	if m.engine != nil && !m.frozen { // so that all files are of one moment
+	if m.engine != nil && !m.frozen { // so that all files are from the same moment
 		m.engine.Pause()
 		defer m.engine.Resume()
 	}

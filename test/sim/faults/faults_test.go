@@ -33,7 +33,7 @@ var (
 	showLogs   = flag.Bool("logs", false, "with -v, print the logs of simulations that pass too")
 )
 
-// counts add up what happened in all simulations. named are lost writes that a warning had named, and singles the failovers after a single fault.
+// counts are the totals of all simulations. named counts the lost writes that a warning had named, and singles the failovers after a single fault.
 type counts struct {
 	kills, partitions, badLinks, aimed, failovers, singles, refusals, named, files atomic.Int64
 	// events are those of the managers, and claims the statements that were checked.

@@ -27,7 +27,7 @@ var (
 	healingTime = flag.Duration("healing.for", 3*time.Minute, "how long each of them gets random faults")
 )
 
-// What must never happen.
+// Violations that must never occur.
 const (
 	lostDurable   = "acknowledged durable writes lost"
 	twoActives    = "durable writes acknowledged by a second active"
@@ -98,7 +98,7 @@ func (c *chaos) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(c.dice.Int64N(int64(most-least)))
 }
 
-// strike makes a fault, and returns the function that ends it.
+// strike injects a fault, and returns the function that ends it.
 func (c *chaos) strike() (end func()) {
 	faults := []struct {
 		begin, end string

@@ -29,7 +29,7 @@ type write struct {
 	at        time.Time
 }
 
-// ledger knows the truth: all acknowledged writes, when nodes failed, and what the operator was told.
+// ledger records the ground truth: all acknowledged writes, when nodes failed, and what the operator was told.
 type ledger struct {
 	mu     sync.Mutex
 	keys   int
@@ -37,7 +37,7 @@ type ledger struct {
 	// lost are the writes that were found missing.
 	lost     map[vbucket][]write
 	failures map[string][]time.Time
-	// cuts has the beginnings and ends of the times in which each node was cut off, in turns.
+	// cuts has the beginnings and ends of the times in which each node was cut off, alternating.
 	cuts map[string][]time.Time
 	// warnings has the Since of each [rebalance.PossibleLoss].
 	warnings map[vbucket][]time.Time

@@ -117,7 +117,7 @@ func (w *world) enter(words []string) string {
 		err = w.manager.AddBack(ctx, words[1])
 	case words[0] == "promote":
 		vb, _ := strconv.Atoi(words[2])
-		w.ledger.warnedOfAll(words[1], uint16(vb)) // the advice says that it gives up what only the other copies have
+		w.ledger.warnedOfAll(words[1], uint16(vb)) // the advice warns that changes which only the other copies have are lost
 		err = w.manager.Promote(ctx, words[1], uint16(vb), words[3])
 	case words[0] == "promote-kept":
 		err = w.promoteKept(ctx, words[1], words[2])
@@ -203,7 +203,7 @@ func (w *world) failOverUnsafely(ctx context.Context, nodes []string) error {
 	return w.failOver(ctx, request)
 }
 
-// promoteKept first reads what it would give up.
+// promoteKept first reads which changes the promotion would lose.
 func (w *world) promoteKept(ctx context.Context, bucket, node string) error {
 	var question *rebalance.PromotionNotConfirmedError
 	if _, err := w.manager.PromoteKept(ctx, bucket, rebalance.KeptPromotion{Node: node}); !errors.As(err, &question) {
@@ -345,7 +345,7 @@ func (w *world) recover() {
 	w.discards = true
 	for range 30 {
 		elapse(6 * time.Second)
-		for _, n := range w.status().Nodes { // simulated agents don't measure disks, so only the operator knows that this one is mended
+		for _, n := range w.status().Nodes { // simulated agents don't measure disks, so only the operator knows that this one is repaired
 			if strings.Contains(n.Reason, "add the node back once there is room") {
 				w.enter([]string{"add-back", n.Node})
 			}

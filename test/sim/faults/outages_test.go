@@ -15,8 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// This file decides whether an outage is needless. It goes by the maps and by the faults that the
-// story has made, because a manager that is stuck usually has a reason to offer.
+// This file decides whether an outage is needless. It relies on the maps and the injected faults, because even a stuck manager usually reports a plausible reason.
 
 const (
 	// healTime is how long a cluster may take to heal after the last fault, if automatic failover has
@@ -54,7 +53,7 @@ func (w *world) conditionOf(m *machine) condition {
 	return working
 }
 
-// history is what the rules about outages need to know of a story's earlier steps.
+// history holds the facts about a story's earlier steps that the outage rules need.
 type history struct {
 	// managerStarted is zero for the first manager.
 	managerStarted time.Time
@@ -216,7 +215,7 @@ func statusOf(status rebalance.Status, bucket string) rebalance.BucketStatus {
 	return status.Buckets[slices.IndexFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Name == bucket })]
 }
 
-// clusterWideRefusals returns those that are true.
+// clusterWideRefusals returns the cluster-wide reasons for a refusal that currently apply.
 func (w *world) clusterWideRefusals(status rebalance.Status) map[cluster.AutoFailoverRefusal]bool {
 	active := w.activeExcept(nil)
 	serving := slices.Clone(active)

@@ -313,7 +313,7 @@ func TestSavingIsInterrupted(t *testing.T) {
 	}
 }
 
-// Nobody helps the cluster, unless the rules keep a node out. Faults also strike while nodes return.
+// No operator intervenes, unless the rules keep a node out. Faults also strike while nodes return.
 func TestNodesReturnByThemselves(t *testing.T) {
 	t.Parallel()
 	all := &tally{of: map[string]int{}}
@@ -424,7 +424,7 @@ func (r *returns) crashedSince(last *rebalance.Report) bool {
 	return slices.ContainsFunc(slices.Concat(slices.Collect(maps.Values(r.kills))...), func(at time.Time) bool { return last == nil || at.After(last.Started) })
 }
 
-// help does what an operator would.
+// help simulates an operator's intervention.
 func (r *returns) help() {
 	r.recover()
 	for _, b := range r.status().Buckets {

@@ -59,7 +59,7 @@ func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
 		if w.isLull() {
 			continue
 		}
-		switch at := all[dice.IntN(len(all))]; dice.IntN(6) { // a failed request promises nothing
+		switch at := all[dice.IntN(len(all))]; dice.IntN(6) { // a failed request gives no guarantee
 		case 0:
 			_ = c.touch(at)
 		case 1, 2:
@@ -74,7 +74,7 @@ func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
 	}
 }
 
-// rush stands for the requests that SDKs have queued for a node. They arrive as soon as its engine has the bucket, and may take a vbucket past the
+// rush simulates the requests that SDKs have queued for a node. They arrive as soon as its engine has the bucket, and may take a vbucket past the
 // seqno that its replicas have.
 func (w *world) rush(ctx context.Context, node string) {
 	const touches = 20

@@ -23,7 +23,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// surroundings are what the programs of a cluster get from their machines.
+// surroundings are the services that machines provide to a cluster's programs.
 type surroundings struct {
 	// clock is how far the manager's clock is ahead, in nanoseconds.
 	clock atomic.Int64
@@ -212,7 +212,7 @@ func randomSurroundings(dice *rand.Rand) (s shape, story []string, single bool) 
 	s = shape{nodes: 3 + dice.IntN(2), replicas: 1 + dice.IntN(2), agents: dice.IntN(6) > 0}
 	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
 	order := dice.Perm(s.nodes)
-	add := func(steps string) { // N is one of two nodes, so that faults meet
+	add := func(steps string) { // N is one of two nodes, so that faults overlap
 		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", fmt.Sprint("n", order[dice.IntN(2)])), ", ")...)
 	}
 	clock := func() string { return "clock " + pick("0s", "3s", "-3s", "20s", "-20s", "10m", "10m", "-10m", "26h") }

@@ -36,7 +36,7 @@ type Server struct {
 	streams  int
 }
 
-// Identity is what a server says about itself.
+// Identity is the identity that a server reports.
 type Identity struct {
 	Cluster uint64
 	Version string
@@ -108,7 +108,7 @@ func (s *Server) header() *pb.ResponseHeader {
 	return &pb.ResponseHeader{Revision: s.revision, ClusterId: s.is.Cluster}
 }
 
-// Become changes what the server says about itself.
+// Become changes the identity that the server reports.
 func (s *Server) Become(is Identity) {
 	defer s.lock()()
 	s.is = is

@@ -1,4 +1,4 @@
-// Package progresstest has what tests of a rebalance's progress share.
+// Package progresstest has helpers for tests of a rebalance's progress.
 package progresstest
 
 import (

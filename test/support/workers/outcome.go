@@ -50,7 +50,7 @@ func (f *Flag) Outcome(c *actors.Context) error {
 	return ErrStart
 }
 
-// Gate lets a test decide the result of each start, and look around while the start waits. While open, as it is at
+// Gate lets a test decide the result of each start, and inspect the tree while the start waits. While open, as it is at
 // first, all starts succeed at once.
 type Gate struct {
 	shut     atomic.Bool

@@ -178,7 +178,7 @@ func TestUnlink(t *testing.T) {
 	require.ErrorIs(t, err, actors.NoProcess)
 }
 
-// A parent hears of its children's ends, and a supervisor that it told to go ends with shutdown.
+// A parent is notified of its children's exits, and a supervisor that it has stopped exits with shutdown.
 func TestParent(t *testing.T) {
 	_, parent := newParent(t)
 	bad, err := parent.StartLink(t, supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{workers.Worker{Outcome: workers.Fail}.Child("a")}}))

@@ -65,11 +65,10 @@ func Open(dir string, noSync bool) (*Dir, error) {
 // Close releases the directory.
 func (d *Dir) Close() error { return d.lock.Close() }
 
-// openFile opens a database file. Unless it is only to be read, it creates an empty one if there is none.
+// openFile opens a database file. Except in read-only mode, it creates the file if it doesn't exist.
 //
 // To open a file for writing, bbolt reads all of its pages, in a goroutine of its own whose panics we can't catch. So a
-// bucket is read completely first. In return, no transaction has to write the list of free pages, which would be most
-// of what a small one writes.
+// bucket is read completely first. In return, no transaction has to write the list of free pages, which would dominate small transactions.
 func openFile(path string, noSync, readOnly bool) (db *bbolt.DB, err error) {
 	var file *os.File
 	opts := *bbolt.DefaultOptions
@@ -168,7 +167,7 @@ func (d *Dir) Wipe() error {
 	return errors.Join(err, os.RemoveAll(filepath.Join(d.dir, snapshotsFolder)))
 }
 
-// Finish completes or removes what the end of a process has left unfinished. A replacement is complete if the damaged
+// Finish completes or cleans up the operations that a process exit interrupted. A replacement is complete if the damaged
 // file has been renamed.
 func (d *Dir) Finish() error {
 	entries, err := os.ReadDir(d.dir)

@@ -49,7 +49,7 @@ type State struct {
 
 var errNotABucket = errors.New("it contains no bucket")
 
-// Create makes the file of a new bucket. There must be none yet. Settings become JSON, in which "name" is the bucket. The manifest may be nil.
+// Create makes the file of a new bucket. It must not exist yet. Settings become JSON, in which "name" is the bucket. The manifest may be nil.
 func (d *Dir) Create(bucket string, settings any, manifest []byte) (*File, error) {
 	path := d.Path(bucket)
 	if _, err := os.Lstat(path); !errors.Is(err, fs.ErrNotExist) {
@@ -171,7 +171,7 @@ func (f *File) update(act func(tx *bbolt.Tx) error) error {
 	return guard(f.path, func() error { return f.db.Update(act) })
 }
 
-// SetClean records whether the file is complete, so that whoever opens it next knows if it was closed cleanly.
+// SetClean records whether the file is complete, so that the next open shows whether it was closed cleanly.
 func (f *File) SetClean(clean bool) error {
 	return f.update(func(tx *bbolt.Tx) error { return writeState(tx, clean) })
 }
@@ -259,10 +259,10 @@ func (f *File) ChangeSettings(settings any, edit func()) error {
 	})
 }
 
-// Change is what to write for one vbucket, in this order. Keys start with the id of their collection.
+// Change lists the writes for one vbucket, in the order in which they are applied. Keys start with the id of their collection.
 type Change struct {
 	VB uint16
-	// Drop removes the vbucket; all other fields are then empty. Fresh removes what the disk has of it first.
+	// Drop removes the vbucket; all other fields are then empty. Fresh first deletes the vbucket's existing data.
 	Drop, Fresh bool
 	// Empty has the key prefixes of collections whose items are all deleted.
 	Empty []string
@@ -381,8 +381,7 @@ type vbucketPlaces struct {
 	looked [placeCount]bool
 }
 
-// pageFill is how much of a page remains used when it is split. Keys arrive in any order, mostly many at once. With less,
-// the file would be a quarter larger after a load; with more, pages would be split too often later.
+// pageFill is how much of a page remains used when it is split. Keys arrive in any order, mostly many at once. With less, the file would be a quarter larger after a bulk load; with more, pages would be split too often later.
 const pageFill = 0.75
 
 // find returns a place, or nil if there is none.
@@ -514,8 +513,7 @@ func (f *File) vbucket(tx *bbolt.Tx, id uint16, h Header) (*bbolt.Bucket, error)
 	return vb, nil
 }
 
-// Read reads a vbucket's header, then calls item for each of its items, in any order, and done after the last. The records are part of the
-// mapped file: what is needed after done has to be copied.
+// Read reads a vbucket's header, then calls item for each of its items, in any order, and done after the last. The records are part of the mapped file: copy any that are needed after done.
 func (f *File) Read(id uint16, h Header, item func(key string, record []byte) error, done func()) error {
 	return f.view(func(tx *bbolt.Tx) error {
 		vb, err := f.vbucket(tx, id, h)

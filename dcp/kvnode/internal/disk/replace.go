@@ -109,10 +109,9 @@ func (f *File) Shrink() error {
 }
 
 // errLostTransaction means that the newest transaction may be lost, with everything that was written in it.
-var errLostTransaction = errors.New("the page that names its newest transaction is damaged; the newest writes may be missing")
+var errLostTransaction = errors.New("the meta page of its newest transaction is damaged; the newest writes may be missing")
 
-// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged. bbolt then silently uses the other one. A crash does not cause that:
-// what changes in these pages fits into one sector.
+// CheckEnds returns errLostTransaction if one of bbolt's two meta pages is damaged. bbolt then silently uses the other one. A crash does not cause that: the part of these pages that changes fits into one sector.
 func (f *File) CheckEnds() error {
 	const (
 		header = 16 // size of a page's header

@@ -8,7 +8,7 @@ import (
 
 // place is where a path leads in a document.
 type place struct {
-	// missing are the steps for which the document has nothing; none if the path names a value.
+	// missing are the path steps that don't exist in the document; it is empty if the path names a value.
 	missing []step
 	// start and end enclose the value. If steps are missing, they enclose the innermost container that exists.
 	start, end int
@@ -29,7 +29,7 @@ func find(doc []byte, steps []step) (place, mcbp.Status) {
 	for i, s := range steps {
 		switch {
 		case doc[p.start] == s.container():
-		case doc[p.start] == '"' && steps[max(i-1, 0)].index == lastIndex: // engines begin anew behind a -1
+		case doc[p.start] == '"' && steps[max(i-1, 0)].index == lastIndex: // engines start again after an index of -1
 			return p, mcbp.StatusSubdocNotJSON
 		default:
 			return p, mcbp.StatusSubdocPathMismatch

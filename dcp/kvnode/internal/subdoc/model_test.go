@@ -18,7 +18,7 @@ import (
 
 // Mutate edits text. The model does the same to decoded values, where nothing can go wrong with commas.
 
-// within returns doc with the container at a path replaced by what change makes of it, and false if something is missing.
+// within returns doc with the container at a path replaced by the result of change, and false if something is missing.
 func within(doc any, path []any, change func(container any) (any, bool)) (any, bool) {
 	if len(path) == 0 {
 		return change(doc)
@@ -33,7 +33,7 @@ func within(doc any, path []any, change func(container any) (any, bool)) (any, b
 	return with(doc, path[0], child), true
 }
 
-// entry returns what a step leads to.
+// entry returns the value that a path step selects.
 func entry(container, step any) (any, bool) {
 	switch c := container.(type) {
 	case map[string]any:
@@ -191,7 +191,7 @@ func TestMutationsMatchAModelOnDecodedValues(t *testing.T) {
 	})
 }
 
-// Nothing that a peer calls JSON does any harm.
+// Invalid JSON from a peer does no harm.
 func TestBrokenDocumentsDoNoHarm(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		text := rapid.StringOfN(rapid.RuneFrom([]rune("{}[],:\"\\ a1")), 0, 20, -1)

@@ -56,7 +56,7 @@ type mutation struct {
 // check checks value and path without the document. levels is the nesting depth that remains below the path.
 func (m *mutation) check(op mcbp.Opcode, levels int) mcbp.Status {
 	if m.create && (op == mcbp.OpSubdocReplace || op == mcbp.OpSubdocArrayInsert) {
-		return mcbp.StatusInternalError // there is no such command, as engines put it
+		return mcbp.StatusInternalError // engines report this as an unknown command
 	}
 	switch op {
 	case mcbp.OpSubdocCounter:
@@ -231,7 +231,7 @@ func parseDelta(text []byte) (int64, mcbp.Status) {
 	return delta, mcbp.StatusSuccess
 }
 
-// count adds to an integer, which is 0 if there is none.
+// count adds to an integer. A missing value counts as 0.
 func (m *mutation) count() (changed, number []byte, status mcbp.Status) {
 	delta, _ := parseDelta(m.value)
 	if !m.found() {

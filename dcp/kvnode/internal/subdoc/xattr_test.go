@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// attributes are a section as an engine has it.
+// attributes are a section of extended attributes as an engine encodes it.
 const attributes = "\x00\x00\x00\x1b" + "\x00\x00\x00\x0b_s\x00{\"a\":1}\x00" + "\x00\x00\x00\x08user\x00[]\x00"
 
 func TestXattrsAreASectionOrAnObject(t *testing.T) {

@@ -65,7 +65,7 @@ type cluster struct {
 	managers []*processes.Manager
 	// leader is the manager that leads, as far as we know.
 	leader *processes.Manager
-	// commands go to whoever leads.
+	// commands go to the current leader.
 	commands *client.Client
 
 	corpus  *workload.Corpus
@@ -77,7 +77,7 @@ type cluster struct {
 	draw *rand.Rand
 }
 
-// size is how much there is of everything.
+// size is the scale of a test cluster.
 type size struct{ vbuckets, docs int }
 
 // start starts a cluster. Its managers have their store in store.
@@ -239,7 +239,7 @@ func (c *cluster) begin() (id string) {
 	return started.ID
 }
 
-// finish waits for the end of a rebalance, whoever leads.
+// finish waits for the end of a rebalance, across changes of leader.
 func (c *cluster) finish(id string) *rebalance.Report {
 	c.Helper()
 	report, err := c.follow(id)
@@ -274,7 +274,7 @@ func (c *cluster) command(args ...string) *exec.Cmd {
 	return command
 }
 
-// check stops the writers and reads everything back. What is wrong is in the figures, and has to be 0.
+// check stops the writers and reads everything back. Violations are counted in the results, and must be 0.
 func (c *cluster) check(figures map[string]any) {
 	failed := 0
 	if err := c.writers.Stop(); err != nil {

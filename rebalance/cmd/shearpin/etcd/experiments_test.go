@@ -26,7 +26,7 @@ var (
 	logs   = flag.Bool("logs", false, "print all logs if an experiment fails")
 )
 
-// experiments are named after what happens. Each fills in its figures; limits hold for the median.
+// experiments are named after their fault. Each fills in its figures; limits hold for the median.
 var experiments = []struct {
 	name string
 	run  func(t *testing.T, s size, runs int) map[string]any
@@ -71,7 +71,7 @@ func report(t *testing.T, name string, figures map[string]any) {
 	fmt.Fprintf(os.Stdout, "%s\n", line)
 }
 
-// afresh repeats what needs a cluster of its own. Each is gone before the next one starts.
+// afresh repeats an experiment with a new cluster each time. Each is gone before the next one starts.
 func afresh(t *testing.T, runs int, run func(t *testing.T)) {
 	for i := range runs {
 		t.Run(strconv.Itoa(i), run)
@@ -122,7 +122,7 @@ func stopLeader(t *testing.T, s size, runs int) map[string]any {
 	return figures
 }
 
-// killOften kills whoever leads, at random moments, while rebalances go on.
+// killOften kills the current leader, at random moments, while rebalances go on.
 func killOften(t *testing.T, s size, _ int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	kills, rebalances, abandoned := 0, 0, 0

@@ -14,8 +14,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-// freezeLeader freezes the leader in a rebalance. When it wakes up, the next one has finished that and is idle: whatever changes now,
-// in etcd or on a node, the first one has changed.
+// freezeLeader freezes the leader in a rebalance. When it resumes, its successor has finished and is idle, so any further change in etcd or on a node comes from the old leader.
 func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{Debug: true})
 	var times []time.Duration
@@ -66,7 +65,7 @@ func (c *cluster) wake(frozen *processes.Manager) {
 	}
 }
 
-// revision counts all changes in etcd. The renewal of a lease is none.
+// revision counts all changes in etcd. Renewing a lease doesn't count.
 func (c *cluster) revision() int64 {
 	answer, err := c.etcd(c.Members()...).Get(c.ctx, "x", clientv3.WithCountOnly())
 	require.NoError(c, err)
@@ -100,13 +99,13 @@ func (c *cluster) written(after int64) (all []string) {
 	return all
 }
 
-// changes counts what agents have changed on their nodes.
+// changes counts the changes that agents have made on their nodes.
 func (c *cluster) changes() int { return c.logged("agent_state_set") + c.logged("agent_copy_deleted") }
 
 // obeyed also counts how often an agent has taken a new leader, which ends all that the last one had begun.
 func (c *cluster) obeyed() int { return c.changes() + c.logged("manager_leads") }
 
-// logged counts an event in all logs. It must be there, or it may have been renamed.
+// logged counts an event in all logs. The event must occur at least once, so that a renamed event is noticed.
 func (c *cluster) logged(event string) (count int) {
 	for _, line := range c.Logs() {
 		if bytes.Contains(line, []byte(`"`+event+`"`)) {

@@ -92,9 +92,9 @@ func parse(args []string) (*embed.Config, error) {
 	flags.StringVar(&config.Name, "name", "e0", "name of this member")
 	flags.StringVar(&config.Dir, "data-dir", "etcd.data", "folder for its data")
 	address("listen-client-urls", "URL for clients", &config.ListenClientUrls, &config.AdvertiseClientUrls)
-	address("advertise-client-urls", "what clients are told instead", &config.AdvertiseClientUrls)
+	address("advertise-client-urls", "URL to advertise to clients, if different", &config.AdvertiseClientUrls)
 	address("listen-peer-urls", "URL for the other members", &config.ListenPeerUrls, &config.AdvertisePeerUrls)
-	address("initial-advertise-peer-urls", "what members are told instead", &config.AdvertisePeerUrls)
+	address("initial-advertise-peer-urls", "URL to advertise to other members, if different", &config.AdvertisePeerUrls)
 	flags.StringVar(&config.InitialCluster, "initial-cluster", "", "all members with their URLs, if this is not the only one")
 	flags.Int64Var(&config.QuotaBackendBytes, "quota-backend-bytes", 0, "size at which the member is full; 0 is 2 GiB")
 	if err := flags.Parse(args); err != nil {

@@ -21,14 +21,14 @@ var mistakes = flag.Bool("mistakes", false, "make deliberate mistakes, and see t
 // change replaces a piece of a file of the main module.
 type change struct{ file, old, new string }
 
-// noClock takes away what ends a replaced leader before it can do harm: its own clock, and the news that its lease is gone. Only the
+// noClock disables the two checks that stop a replaced leader early: its own clock, and the notification that its lease is gone. Only the
 // fences are left.
 var noClock = []change{
 	{"rebalance/store/etcd/lease.go", "ownTime   = 4 * time.Second", "ownTime   = time.Hour"},
 	{"rebalance/store/etcd/lease.go", "rpctypes.ErrLeaseNotFound) {", "rpctypes.ErrLeaseNotFound) && false {"},
 }
 
-// uncompared makes writes succeed whatever a key has.
+// uncompared makes writes succeed regardless of a key's value.
 func uncompared(key string) change {
 	return change{
 		"rebalance/store/etcd/client.go", "if is.value == \"\" {",
@@ -42,7 +42,7 @@ func TestMistakes(t *testing.T) {
 	for _, m := range []struct {
 		name, experiment string
 		changes          []change
-		// finds is what the experiment complains about, empty if all is well.
+		// finds is the failure that the experiment reports, empty if all is well.
 		finds string
 	}{
 		{"the fences are enough", "freeze-leader", nil, ""},
@@ -72,7 +72,7 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// overlay writes what go build needs to compile the changes. The sources stay as they are.
+// overlay writes an overlay file that makes go build apply the changes. The sources stay as they are.
 func overlay(t *testing.T, changes []change) (file string) {
 	t.Helper()
 	dir := t.TempDir()

@@ -44,7 +44,7 @@ func member(t *testing.T, args ...string) string {
 	return strings.TrimSpace(line)
 }
 
-// Elsewhere the store is tested against something that answers like etcd. This is etcd.
+// Elsewhere the store is tested against a fake etcd. This is etcd.
 func TestStore(t *testing.T) {
 	endpoint, stores := member(t), 0
 	storetest.Run(t, func(t *testing.T) store.Store {

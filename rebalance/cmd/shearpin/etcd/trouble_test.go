@@ -52,7 +52,7 @@ func killBothLeaders(t *testing.T, s size, runs int) map[string]any {
 // noQuorum kills two of three members of etcd for a while.
 func noQuorum(t *testing.T, s size, runs int) map[string]any { return withoutQuorum(t, s, runs, false) }
 
-// noQuorumInRebalance does it in a rebalance. What was just being taken over is only in the fast-forward map until somebody leads.
+// noQuorumInRebalance makes etcd lose its quorum during a rebalance. Until there is a leader, a vbucket that was being taken over is only in the fast-forward map.
 func noQuorumInRebalance(t *testing.T, s size, runs int) map[string]any {
 	return withoutQuorum(t, s, runs, true)
 }
@@ -163,7 +163,7 @@ func oldEtcd(t *testing.T, s size, runs int) map[string]any {
 		c.dismiss()
 		c.restartEtcd(restore)
 		changes := c.changes()
-		c.startManagers(processes.InEtcd) // agents know that another one has led since, so perhaps nobody does now
+		c.startManagers(processes.InEtcd) // the agents have seen a later term, so there may be no leader now
 		realtime.Observe(20 * time.Second)
 		add(figures, "touched_before_adopted", c.changes()-changes)
 		assert.Equal(t, changes, c.changes(), "a bucket was touched before it was adopted")
@@ -238,7 +238,7 @@ func (c *cluster) restartEtcd(change func(data string) error) {
 	require.NoError(c, c.StartMembers(c.ctx, c.Members()...))
 }
 
-// restore brings back what a folder had before.
+// restore restores the earlier content of a folder.
 func restore(data string) error {
 	return errors.Join(os.RemoveAll(data), os.Rename(data+".old", data))
 }

@@ -18,7 +18,7 @@ import (
 // top is the root of the repository.
 const top = "../../../../"
 
-// scratch has what several tests need.
+// scratch holds files that several tests share.
 var scratch string
 
 func TestMain(m *testing.M) {

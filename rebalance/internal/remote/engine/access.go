@@ -16,7 +16,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/verify"
 )
 
-// Access is what a manager needs from a node's engine besides commands.
+// Access provides the operations that a manager needs from a node's engine besides commands.
 type Access interface {
 	// Login checks a client's user and password, and whether it may read the bucket, unless that is empty. It fails with mgmt.ErrUnknownUser,
 	// mgmt.ErrNoAccess, or another error if the node could not check. If the engine has no authentication, all logins are accepted.

@@ -29,7 +29,7 @@ var codecs = errdata.Codecs{
 	Unknown: func(text string, _ []error) error { return errors.New(text) },
 }
 
-// agent is an engine with an agent's end of this package, and how a manager reaches it.
+// agent is an engine with the agent side of this package, and a manager's connection to it.
 type agent struct {
 	node   *kvnode.Node
 	engine *Engine

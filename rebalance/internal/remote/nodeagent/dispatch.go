@@ -39,7 +39,7 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	case r.Method != http.MethodPost:
 		w.Header().Set("Allow", http.MethodPost)
-		http.Error(w, "requests are sent by POST", http.StatusMethodNotAllowed)
+		http.Error(w, "requests must use POST", http.StatusMethodNotAllowed)
 		return
 	}
 	ctx, cancel := context.WithCancelCause(r.Context())

@@ -38,7 +38,7 @@ func (q quiet) Addr() net.Addr {
 	return one.LocalAddr()
 }
 
-// open starts an agent whose node is not there.
+// open starts an agent whose node is not running.
 func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 	t.Helper()
 	endpoint := func(node, addr string) kv.Endpoint {

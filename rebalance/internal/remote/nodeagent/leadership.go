@@ -27,7 +27,7 @@ func abbreviated(uuid string) string { return uuid[:min(len(uuid), 8)] }
 
 // leadership decides which manager's requests are accepted. It is pure.
 //
-// Only the leader may change something, and only during its session, which it has to renew regularly. A manager that froze and was replaced
+// Only the leader may make changes, and only during its session, which it has to renew regularly. A manager that froze and was replaced
 // can do no harm when it resumes, because its session has expired.
 type leadership struct {
 	node, instance string

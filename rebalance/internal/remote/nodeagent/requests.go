@@ -171,7 +171,7 @@ func (s *server) handlers() map[string]engine.Handler {
 		wire.StartRequest: change(s.start),
 		wire.EndRequest: change(func(ctx context.Context, bucket string, _ wire.End) (any, error) {
 			s.Workers.Drop(bucket, s.Node) // drop first, because Stop may have to wait for other buckets
-			// What the node has confirmed can only be read once, so it must be in the answer that a repeated request gets.
+			// The node's confirmed seqnos can only be read once, so they must be in the answer that a repeated request gets.
 			confirmed, err := s.Workers.Stop(context.WithoutCancel(ctx), bucket, s.Node)
 			return wire.Ended{Confirmed: confirmed}, err
 		}),

@@ -118,7 +118,7 @@ func (e *fakeEngine) heard() []string {
 func (e *fakeEngine) Close() error { return nil }
 func (e *fakeEngine) Reset()       {}
 
-// replications are those of an agent that is only asked about states.
+// replications is a stub for an agent that only gets commands about states.
 type replications struct {
 	bucketworker.Replications
 	prepared *atomic.Int64
@@ -198,7 +198,7 @@ func (s *site) open(pool *bucketworker.Pool) {
 	require.NoError(s.t, err)
 }
 
-// manager is one start of a manager.
+// manager is one incarnation of a manager.
 type manager struct {
 	*site
 	request wire.Request
@@ -248,7 +248,7 @@ func (m *manager) hello() error {
 	return nil
 }
 
-// leads says hello and prepares an epoch.
+// leads opens a session and prepares an epoch.
 func (m *manager) leads(epoch uint64) {
 	require.NoError(m.t, m.hello())
 	_, err := m.ask(wire.StartRequest, wire.Start{Connections: 1, State: time.Minute, Query: time.Second, Grace: time.Second})
@@ -367,7 +367,7 @@ func TestCommandsOfAReplacedManagerAreRefused(t *testing.T) {
 	})
 }
 
-// A manager may come with an epoch that the one before it has used.
+// A manager may reuse an epoch of its predecessor.
 func TestEachManagerHasToPrepareTheWorkers(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		s.manager("m1", 1).leads(3)
@@ -453,7 +453,7 @@ func TestAHelloDoesNotExtendTheLeaseOfEarlierCommands(t *testing.T) {
 	})
 }
 
-// A manager whose first session was interrupted has not prepared anything yet. The orders of the one before it may still be under way.
+// A manager whose first session was interrupted has not prepared anything yet. The predecessor's commands may still be in flight.
 func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
 	onSite(t, "", func(t *testing.T, s *site) {
 		old, next := s.manager("m1", 1), s.manager("m2", 2)

@@ -69,7 +69,7 @@ func start(t *testing.T) (func() kv.Endpoint, engine.Caller) {
 	return endpoint, call
 }
 
-// Whatever a manager asks an engine, the answer is the same through the agent as over a connection of its own.
+// Every request gets the same answer through the agent as over a direct connection.
 func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 	endpoint, call := start(t)
 	direct, through := engineconn.New(endpoint, "orders", nil), connection{nil, call, "n1", "orders"}

@@ -18,7 +18,7 @@ type packedCopies struct {
 	workercmd.Copies
 	// Columns have one number per row. As with fields, unknown columns are ignored, and a missing one is all zeros.
 	Columns map[string][]byte `json:"columns,omitempty"`
-	// Nodes and Topologies are what rows refer to, by their index plus 1. 0 means none.
+	// Nodes and Topologies are tables that rows refer to, by their index plus 1. 0 means none.
 	Nodes      []string     `json:"nodes,omitempty"`
 	Topologies [][][]string `json:"topologies,omitempty"`
 }

@@ -38,7 +38,7 @@ func TestIdleConnectionsAreClosedToMakeRoom(t *testing.T) {
 		{http.StateNew, "a b c", ""},
 		{http.StateActive, "a", ""},
 		{http.StateIdle, "a", ""},
-		{http.StateNew, "d", "b"}, // a has asked for something
+		{http.StateNew, "d", "b"}, // a has sent a request
 		{http.StateClosed, "b", ""},
 		{http.StateActive, "d", ""},
 		{http.StateNew, "e", "c"},

@@ -42,7 +42,7 @@ type Space struct {
 	Device uint64 `json:"device,omitempty"`
 }
 
-// Report is what an agent knows about its machine. Fields that it can't measure are zero.
+// Report describes an agent's machine. Fields that it can't measure are zero.
 type Report struct {
 	// Time is the machine's clock.
 	Time   time.Time `json:"time"`

@@ -82,7 +82,7 @@ func (j *Job) CreateOne(ctx context.Context, name string, when backup.Schedule) 
 
 var errDeleted = errors.New("the bucket was deleted during the backup")
 
-// watchInterval is how often a backup asks whether its bucket still exists. The nodes can't say: a restarted engine has no buckets either.
+// watchInterval is how often a backup asks whether its bucket still exists. The nodes can't confirm that, because a restarted engine has no buckets either.
 const watchInterval = 2 * time.Second
 
 // create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s is nil if the manager has not answered.

@@ -324,7 +324,7 @@ func (j *Job) createBucket(ctx context.Context, b planned) (err error) {
 	return err
 }
 
-// restoreSettings only sets what differs, because a setting from a command overrides the configuration. loginsWork means that the manager
+// restoreSettings only applies the settings that differ, because a setting from a command overrides the configuration. loginsWork means that the manager
 // has stored the users, even if something else has failed.
 func (j *Job) restoreSettings(ctx context.Context, s *settings) (loginsWork bool, err error) {
 	note := func(what string, failed error) {

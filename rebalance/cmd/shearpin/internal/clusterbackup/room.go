@@ -12,7 +12,7 @@ import (
 // A restore that runs out of memory leaves a node that can't warm up after its next restart. So the quotas are checked before anything is written.
 
 const (
-	// perDocument is about what a node needs in memory besides a key and its value, and perCopy what it needs for an empty vbucket.
+	// perDocument is the approximate memory overhead of a document beyond its key and value, and perCopy that of an empty vbucket.
 	perDocument = 64
 	perCopy     = 30 << 10
 	// The percentage of a quota that data may take if it can't be ejected. Engines need the rest for checkpoints and the values in use.

@@ -17,7 +17,7 @@ import (
 
 // This file has the settings that say who may use the control API over TCP.
 
-// Role is what the owner of a token may do.
+// Role defines the permissions of a token.
 type Role string
 
 // The roles.
@@ -90,7 +90,7 @@ func (k *checker) access() {
 		return
 	}
 	if c.TokenFile == "" && len(c.Tokens) == 0 {
-		k.errorf("control.token_file", "is missing: without a token, whoever can reach the address controls the manager")
+		k.errorf("control.token_file", "is missing: without a token, anyone who can reach the address controls the manager")
 	}
 	if !c.Anywhere && c.TLS == nil && !loopback.Is(c.Listen) {
 		k.errorf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption", c.Listen)

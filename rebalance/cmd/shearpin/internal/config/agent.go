@@ -86,7 +86,7 @@ func (a *Agent) check(k *checker) {
 	k.log()
 	k.require("node", a.Node, "the name of the agent's node, as in the manager's configuration")
 	k.accept("engine", AddrProblem(a.Engine))
-	k.require("state", a.State, "the file that remembers which manager leads")
+	k.require("state", a.State, "the file that records the current leader")
 	if _, ok := transport.Socket(a.Listen); ok {
 		k.accept("listen", AgentProblem(a.Listen))
 	} else if k.address("listen", a.Listen); a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {

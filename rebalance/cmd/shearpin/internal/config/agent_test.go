@@ -69,7 +69,7 @@ func TestValidationErrorsInTheAgentConfig(t *testing.T) {
 	const whole = "node: n1\nengine: 127.0.0.1:11210\nlisten: 127.0.0.1:0\nstate: agent.state\n"
 	for _, c := range []struct{ text, want string }{
 		{"node: n1\n", `:1:1: engine: is missing
-F:1:1: state: is missing: the file that remembers which manager leads
+F:1:1: state: is missing: the file that records the current leader
 F:1:1: listen: is missing`},
 		{
 			whole + "nodes: []\n",

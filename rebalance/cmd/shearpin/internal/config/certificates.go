@@ -17,7 +17,7 @@ type Expiry struct {
 	At  time.Time
 }
 
-// expiryWarning is how long before its expiry a certificate is worth a warning.
+// expiryWarning is how long before its expiry a certificate causes a warning.
 const expiryWarning = 14 * 24 * time.Hour
 
 // Warning is empty unless the certificate has expired, or soon will.

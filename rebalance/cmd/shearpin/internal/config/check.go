@@ -35,7 +35,7 @@ func (k *checker) result() (warnings Errors, err error) {
 	return k.warnings.sorted(), err
 }
 
-// errorf records a mistake at a field.
+// errorf records a validation error for a field.
 func (k *checker) errorf(field, format string, args ...any) {
 	k.errors = append(k.errors, k.c.mistake(field, fmt.Sprintf(format, args...)))
 }
@@ -48,7 +48,7 @@ func (k *checker) accept(field, why string) bool {
 	return why == ""
 }
 
-// noError records an error as a mistake, and reports whether there was none.
+// noError records err as a validation error, and reports whether it was nil.
 func (k *checker) noError(field string, err error) bool {
 	if err != nil {
 		k.errorf(field, "%v", err)

@@ -208,7 +208,7 @@ func TestValidationErrorsHaveLineColumnAndField(t *testing.T) {
 		{"token without an address", edited("c.sock", "c.sock, token_file: f"), `c.yaml:5:39: control.token_file: needs listen`},
 		{
 			"address without a token", edited("socket: c.sock", "listen: \"127.0.0.1:1\""),
-			`control.token_file: is missing: without a token, whoever can reach the address controls the manager`,
+			`control.token_file: is missing: without a token, anyone who can reach the address controls the manager`,
 		},
 		{
 			"address that others reach", edited("socket: c.sock", "listen: \"0.0.0.0:1\", token_file: f"),

@@ -45,7 +45,7 @@ func ReadSecret(path string) (string, error) {
 	return secret, nil
 }
 
-// login reads the password from where the file says it is.
+// login reads the password from the configured source.
 func (c *Config) login() (kv.Credentials, error) {
 	from := c.Credentials
 	if from == nil {

@@ -21,8 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// decoder fills a Config, or an Agent, from the syntax tree of a file. It converts nothing: a value that is not written the way its
-// field wants it is a mistake. It collects all mistakes, and the position of each field for the checks that follow.
+// decoder fills a Config, or an Agent, from the syntax tree of a file. It converts nothing: a value of the wrong type is a validation error. It collects all mistakes, and the position of each field for the checks that follow.
 //
 // Its messages never quote a value, which may be a password.
 type decoder struct {

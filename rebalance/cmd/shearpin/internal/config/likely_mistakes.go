@@ -12,11 +12,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// LikelyMistake is a setting of a node that is almost certainly a mistake. init refuses it in new input. Elsewhere it only causes a warning, because
+// LikelyMistake is a setting of a node that is almost certainly wrong. init refuses it in new input. Elsewhere it only causes a warning, because
 // existing clusters may have it.
 type LikelyMistake struct{ Key, Why string }
 
-// LikelyMistakes returns the likely mistakes in a node's settings. others are the nodes that are listed before it.
+// LikelyMistakes returns a node's suspect settings. others are the nodes that are listed before it.
 func LikelyMistakes(n rebalance.Node, others []rebalance.Node) (mistakes []LikelyMistake) {
 	addf := func(key, format string, args ...any) {
 		mistakes = append(mistakes, LikelyMistake{key, fmt.Sprintf(format, args...)})
@@ -54,7 +54,7 @@ func resemblesAddress(group, host string) bool {
 	return net.ParseIP(group) != nil || domain != "" && strings.HasSuffix(group, "."+domain)
 }
 
-// likelyMistakes warns of the likely mistakes of all nodes, and of system ports that the manager itself uses.
+// likelyMistakes warns of the suspect settings of all nodes, and of system ports that the manager itself uses.
 func (k *checker) likelyMistakes() {
 	all := k.c.nodes()
 	own, _, _ := net.SplitHostPort(k.c.Management.Advertise)

@@ -49,7 +49,7 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 		MinVersion: tls.VersionTLS12, InsecureSkipVerify: true, //nolint:gosec // VerifyConnection is stricter
 		VerifyConnection: func(server tls.ConnectionState) error {
 			if !server.PeerCertificates[0].Equal(own[0]) {
-				return fmt.Errorf("it presents another certificate than %s", a.Daemon.Certificate)
+				return fmt.Errorf("its certificate differs from %s", a.Daemon.Certificate)
 			}
 			return nil
 		},

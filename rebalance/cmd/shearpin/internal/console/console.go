@@ -55,7 +55,7 @@ const (
 // Step writes one line.
 func (c *Console) Step(text string) { c.write(text + "\n") }
 
-// write escapes what a terminal would interpret.
+// write escapes terminal control characters.
 func (c *Console) write(text string) {
 	c.withoutBar(func() { fmt.Fprint(c.out, printable.Text(text)) })
 }

@@ -59,7 +59,7 @@ no backup has been made yet
 `, out.String())
 }
 
-// The line about the agent says all there is to say about a node whose engine works.
+// If a node's engine works, only the line about its agent is printed.
 func TestAnUnreachableAgentIsReportedOnce(t *testing.T) {
 	var out strings.Builder
 	New(&out, false).Status(client.Status{Status: rebalance.Status{Nodes: []rebalance.NodeStatus{{
@@ -165,7 +165,7 @@ func TestNodesWithTheSameTroubleAreOneLine(t *testing.T) {
 	for _, node := range []string{"n4", "n5"} {
 		s.Contested = append(s.Contested, rebalance.ContestedMember{Node: node, Reason: "n4 and n5 are the same KV engine"})
 	}
-	for _, node := range []string{"n6", "n7"} { // an agent says it, and nobody has heard the engine
+	for _, node := range []string{"n6", "n7"} { // reported by an agent, with no traffic from the engine
 		s.Nodes = append(s.Nodes, rebalance.NodeStatus{Node: node, Agent: &rebalance.NodeAgent{State: rebalance.AgentRefused, Reason: taken(node)}})
 	}
 	var out strings.Builder

@@ -109,7 +109,7 @@ func (c *Console) WholeReport(r rebalance.Report) {
 	}
 }
 
-// room says what nodes lack for their new copies, and what is unknown.
+// room prints the resources that nodes lack for their new copies, and those that are unknown.
 func (c *Console) room(rooms []rebalance.NodeRoom) {
 	short, unknown := false, []string{}
 	for _, r := range rooms {

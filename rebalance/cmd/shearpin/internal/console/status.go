@@ -155,7 +155,7 @@ func copies(nodes map[string]rebalance.CopyCount) string {
 	return fmt.Sprintf("%d nodes, %d+%d to %d+%d", len(nodes), slices.Min(actives), slices.Min(replicas), slices.Max(actives), slices.Max(replicas))
 }
 
-// Limits prints what a bucket can't do.
+// Limits prints a bucket's limitations.
 func (c *Console) Limits(bucket string, limits []string) {
 	for _, limit := range limits {
 		c.Step(fmt.Sprintf("%s: %s", bucket, limit))

@@ -21,7 +21,7 @@ func (c *Config) AwaitUpdate(ctx context.Context, trusted *tls.Config, former st
 		if err == nil {
 			return nil
 		}
-		if ctx.Err() == nil { // otherwise the previous error says more
+		if ctx.Err() == nil { // otherwise the previous error is more informative
 			missing = err
 		}
 		if !timing.Sleep(ctx, retryInterval) {

@@ -75,9 +75,9 @@ func (k *Keeper) Reconfigure(config *Config) {
 	k.refusal.Store(nil)
 }
 
-// Refuse reports that the configuration file has mistakes, until the next call of Reconfigure. The daemon would fail at its next start.
+// Refuse reports that the configuration file is invalid, until the next call of Reconfigure. The daemon would fail at its next start.
 func (k *Keeper) Refuse(err error) {
-	k.refusal.Store(new("its engine and agent would not start again, because their configuration has mistakes: " + err.Error()))
+	k.refusal.Store(new("its engine and agent would not start again, because their configuration has errors: " + err.Error()))
 }
 
 // publish writes the current problem to the file that the agent reports from, and returns it. last is the file's current content.

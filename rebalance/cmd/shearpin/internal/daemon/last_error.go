@@ -31,7 +31,7 @@ var (
 	logPrefix = regexp.MustCompile(`^\d{4}-\S+ ([A-Za-z]+) `)
 	// noise matches the lines around an error: stack traces, their headings, and the empty context of a log line. jemalloc only warns.
 	noise = regexp.MustCompile(`^(\s|$|#\d|\*\*\*|\{\}|Call stack|Exception thrown from|Stack backtrace|Breakpad|terminate called|<jemalloc>)`)
-	// failure matches what the daemon prints before it has a log, and what the loader and the C library print when they abort it.
+	// failure matches the daemon's output before it has a log, and fatal messages from the loader and the C library.
 	failure = regexp.MustCompile(`(?i)error|fail|fatal|invalid|corrupt|not found`)
 )
 

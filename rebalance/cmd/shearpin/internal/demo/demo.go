@@ -95,7 +95,7 @@ func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	return r
 }
 
-// explain adds what the run was doing when it failed. The reason for an early end comes first, then what it caused.
+// explain adds what the run was doing when it failed. The reason for an early end comes first, then its consequences.
 func (d *Demo) explain(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
 	switch {

@@ -2,6 +2,6 @@
 // rebalances, injects a fault if asked to, and checks that everything went as it should and that no acknowledged write
 // was lost.
 //
-// [Demo.Run] is the sequence. What must have happened is checked afterwards on the recorded observations, in expect.go,
+// [Demo.Run] is the sequence. Expectations are checked afterwards on the recorded observations, in expect.go,
 // without asking the cluster again. [Result] is what --json prints.
 package demo

@@ -17,7 +17,7 @@ type events func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebal
 // maxExits bounds the recorded exits; only the first matter.
 const maxExits = 64
 
-// logReader records what the event log of the manager says about replications. Its fields are complete after close.
+// logReader collects the replication events from the manager's event log. Its fields are complete after close.
 type logReader struct {
 	events events
 	stop   context.CancelFunc

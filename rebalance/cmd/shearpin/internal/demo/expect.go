@@ -14,7 +14,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// observations are what was seen during a run. They are complete before anything is judged.
+// observations are the facts recorded during a run. They are complete before anything is judged.
 type observations struct {
 	opts Options
 	// err is why the run ended early.
@@ -53,7 +53,7 @@ type observations struct {
 	chains vbmap.Map
 }
 
-// expectation is what must happen after a fault of one kind.
+// expectation is the expected outcome of one kind of fault.
 type expectation struct {
 	// firstExit is the role of the connection process that must end first; empty if none may.
 	firstExit string
@@ -135,9 +135,9 @@ func (o *observations) failures() []string {
 	}
 	if o.opts.Fault == KillNode {
 		must(o.healing != nil, "the cluster has not recovered from the loss of a node")
-		must(o.healing == nil || o.healing.wronglyLost == 0, "writes are lost that were durable, or older than %v", lossWindow)
+		must(o.healing == nil || o.healing.wronglyLost == 0, "durable writes, or writes older than %v, were lost", lossWindow)
 	} else if o.opts.Fault != NoFault {
-		must(o.fault != nil, "fault %s: no chance to inject it came up", o.opts.Fault)
+		must(o.fault != nil, "fault %s: there was no opportunity to inject it", o.opts.Fault)
 		if o.fault != nil {
 			want = expectations[o.fault.Kind]
 		}
@@ -164,7 +164,7 @@ func (o *observations) mustRebalance(want expectation, must func(bool, string, .
 	if len(o.reports) == 0 || o.reports[0].Outcome != rebalance.Failed {
 		return
 	}
-	must(o.abort != nil, "fault %s: unknown when it was noticed", o.opts.Fault)
+	must(o.abort != nil, "fault %s: the time of its detection is unknown", o.opts.Fault)
 	causes := o.reports[0].Cause
 	lacking := lacks(causes, want.cause(*o.fault))
 	must(lacking == "", "rebalance 1: its cause does not say %q%s", lacking, because(causes))

@@ -111,7 +111,7 @@ func TestEveryUnmetExpectationIsNamed(t *testing.T) {
 		change func(*observations)
 	}{
 		"the run ended early: something else": {fault.StaleStreamEnd, func(o *observations) { o.err = other }},
-		"fault late-answer: no chance to inject it came up": {fault.LateAnswer, func(o *observations) {
+		"fault late-answer: there was no opportunity to inject it": {fault.LateAnswer, func(o *observations) {
 			o.fault, o.reports, o.exits, o.restarts = nil, o.reports[1:], nil, 0
 		}},
 		"rebalance 1: expected complete, got failed because: a: b": {fault.StaleStreamEnd, func(o *observations) {
@@ -125,7 +125,7 @@ func TestEveryUnmetExpectationIsNamed(t *testing.T) {
 		"rebalance 1: complete after only 8 of 9 moves":       {fault.StaleStreamEnd, func(o *observations) { o.reports[0].Moves = 8 }},
 		"2 rebalances ran, expected 1":                        {fault.StaleStreamEnd, func(o *observations) { o.reports = append(o.reports, o.reports[0]) }},
 		"janitor: it did not repair everything":               {fault.DropConsumer, func(o *observations) { o.repaired = false }},
-		"fault no-add-response: unknown when":                 {fault.NoAddResponse, func(o *observations) { o.abort = nil }},
+		"fault no-add-response: the time of its detection is unknown":                 {fault.NoAddResponse, func(o *observations) { o.abort = nil }},
 		"rebalance 1: its cause does not say \"unexpected_s":  {fault.EarlyStreamEnd, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
 		"rebalance 1: its cause does not say \"add_stream_t":  {fault.NoAddResponse, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
 		"rebalance 1: its cause does not say \"unknown_opaq":  {fault.UnknownOpaque, func(o *observations) { o.reports[0].Cause = []string{"x"} }},
@@ -181,7 +181,7 @@ func TestCauseMustBeTheInjectedFault(t *testing.T) {
 	}
 }
 
-// replaced are the observations of a run whose manager was replaced as it must be.
+// replaced are the observations of a run whose manager was replaced as expected.
 func replaced(how string) *observations {
 	o := expectedObservations(fault.StaleStreamEnd)
 	o.opts.Agents, o.opts.Fault, o.fault = true, how, nil

@@ -35,7 +35,7 @@ type Options struct {
 // NoFault is the default of Options.Fault.
 const NoFault = "none"
 
-// Ranges of the flags. The upper ends are far above what one machine can run; they catch typos.
+// Ranges of the flags. The upper bounds are far above what one machine can run; they catch typos.
 const (
 	maxNodes      = 64
 	maxVBuckets   = 32768 // the client's hash of a key has 15 bits
@@ -149,7 +149,7 @@ func (o *Options) combinations() FlagErrors {
 		"leaves %d nodes, --replicas %d needs at least %d", left, o.Replicas, o.Replicas+1)
 	never(o.Writers > o.Docs, "--writers", o.Writers, "each needs its own documents, there are only --docs %d", o.Docs)
 	never(o.Managers > 1 && !o.Agents, "--managers", o.Managers, "needs --agents: otherwise there is only this process")
-	never(o.Etcd != "" && o.Managers == 1, "--etcd", o.Etcd, "needs --managers: a single one has its store in a file")
+	never(o.Etcd != "" && o.Managers == 1, "--etcd", o.Etcd, "needs --managers: a single manager keeps its store in a file")
 	never(o.AddTimeout >= o.Timeout, "--add-timeout", o.AddTimeout, "must be shorter than --timeout %v", o.Timeout)
 
 	if o.Fault == NoFault {
@@ -158,20 +158,20 @@ func (o *Options) combinations() FlagErrors {
 	}
 	if o.Fault == KillAgent || o.Fault == KillNode || isManagerFault(o.Fault) {
 		never(!o.Agents, "--fault", o.Fault, "needs --agents: otherwise there is only this process")
-		never(o.FaultVB != -1, "--fault-vb", o.FaultVB, "does not go with --fault %s", o.Fault)
+		never(o.FaultVB != -1, "--fault-vb", o.FaultVB, "cannot be combined with --fault %s", o.Fault)
 	}
 	if o.Fault == KillNode {
 		never(o.Replicas == 0, "--fault", o.Fault, "needs --replicas")
 		never(left < max(3, o.Replicas+2), "--fault", o.Fault, "needs at least %d nodes after the rebalance", max(3, o.Replicas+2))
 		return found
 	}
-	never(o.Fault == KillLeader && o.Agents && o.Managers == 1, "--fault", o.Fault, "needs --managers: nobody else could lead")
+	never(o.Fault == KillLeader && o.Agents && o.Managers == 1, "--fault", o.Fault, "needs --managers: no other manager could take over")
 	never((o.Fault == KillManager || o.Fault == FreezeManager) && o.Managers > 1, "--fault", o.Fault,
 		"is for a single manager; with --managers %d, use %s", o.Managers, KillLeader)
 	never(o.FaultVB >= o.VBuckets, "--fault-vb", o.FaultVB, "there are only --vbuckets %d", o.VBuckets)
 	never(o.Add == 0 && o.Remove == 0, "--fault", o.Fault, "needs --add or --remove: without either, nothing moves")
 	never(o.VBuckets < o.Nodes+o.Add, "--fault", o.Fault,
-		"with --vbuckets %d on %d nodes, maybe nothing moves", o.VBuckets, o.Nodes+o.Add)
+		"with --vbuckets %d on %d nodes, there may be nothing to move", o.VBuckets, o.Nodes+o.Add)
 	return found
 }
 

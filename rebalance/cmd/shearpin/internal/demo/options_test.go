@@ -72,14 +72,14 @@ func TestCheckNamesFlagAndValue(t *testing.T) {
 		"--fault-vb 3: needs --fault":                                          func(o *Options) { o.FaultVB = 3 },
 		"--fault-vb 1024: there are only --vbuckets 1024":                      func(o *Options) { o.Fault, o.FaultVB = "add-error", 1024 },
 		"--fault kill-manager: needs --agents: otherwise":                      func(o *Options) { o.Fault = KillManager },
-		"--fault-vb 3: does not go with --fault freeze-manager":                func(o *Options) { o.Fault, o.Agents, o.FaultVB = FreezeManager, true, 3 },
+		"--fault-vb 3: cannot be combined with --fault freeze-manager":                func(o *Options) { o.Fault, o.Agents, o.FaultVB = FreezeManager, true, 3 },
 		"--managers 0: must be between 1 and 9":                                func(o *Options) { o.Managers = 0 },
 		"--managers 3: needs --agents: otherwise":                              func(o *Options) { o.Managers = 3 },
 		"--etcd x: needs --managers: a single":                                 func(o *Options) { o.Agents, o.Etcd = true, "x" },
-		"--fault kill-leader: needs --managers: nobody":                        func(o *Options) { o.Agents, o.Fault = true, KillLeader },
+		"--fault kill-leader: needs --managers: no other":                        func(o *Options) { o.Agents, o.Fault = true, KillLeader },
 		"--fault kill-manager: is for a single manager; with --managers 2":     func(o *Options) { o.Agents, o.Fault, o.Managers = true, KillManager, 2 },
 		"--fault add-error: needs --add or --remove: without":                  func(o *Options) { o.Fault, o.Add = "add-error", 0 },
-		"--fault add-error: with --vbuckets 3 on 4 nodes, maybe nothing moves": func(o *Options) { o.Fault, o.VBuckets = "add-error", 3 },
+		"--fault add-error: with --vbuckets 3 on 4 nodes, there may be nothing to move": func(o *Options) { o.Fault, o.VBuckets = "add-error", 3 },
 	} {
 		t.Run(want, func(t *testing.T) {
 			o := defaults()

@@ -62,7 +62,7 @@ type Fault struct {
 	AbortMS *Decimal `json:"abort_ms"`
 	// ResumeMS is the time in milliseconds from the loss of a manager until a second one resumed its rebalance; null if none was lost.
 	ResumeMS *Decimal `json:"resume_ms"`
-	// Leaders are the managers that led before and after the fault, if there were several, and LeaderlessMS is how long nobody did.
+	// Leaders are the managers that led before and after the fault, if there were several, and LeaderlessMS is the time without a leader.
 	Leaders      []string `json:"leaders"`
 	LeaderlessMS *Decimal `json:"leaderless_ms"`
 	// TwoActives counts vbuckets that had two actives at some time. They are only checked for if a process is lost.

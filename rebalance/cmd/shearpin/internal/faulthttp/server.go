@@ -14,7 +14,7 @@
 //	{"match": {"role": "producer", "opcodes": ["DCP_MUTATION"], "vbuckets": [7]}, "after": 100, "times": 1,
 //	 "do": {"action": "end-stream", "reason": 2}}
 //
-// Whoever can reach the server can break the node, and do nothing else. It refuses requests that a web page could trick
+// Access to the server only allows injecting faults into the node. It refuses requests that a web page could trick
 // a browser into: those that change something must be sent as JSON, and all must be addressed to this machine, unless
 // the server is meant for other machines too.
 package faulthttp

@@ -113,7 +113,7 @@ func TestRulesOverHTTP(t *testing.T) {
 	assert.Contains(t, late["error"], "struck 0 times, not 1")
 }
 
-// Whoever waits for a rule hears if it is removed.
+// A caller that waits for a rule is notified if the rule is removed.
 func TestWaitingForARuleThatIsRemoved(t *testing.T) {
 	script := fault.NewScript(1)
 	f, err := script.Add(fault.Rule{Do: fault.Drop{}})

@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// echo sends back what it is asked.
+// echo answers each request with its own content.
 type echo struct{ node string }
 
 func (e echo) Received(c kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {

@@ -89,7 +89,7 @@ func hostOf(addr string) string {
 	return host
 }
 
-// recoverHost reads a host's folder, and notes what all hosts have in common.
+// recoverHost reads a host's folder, and records the settings that all hosts share.
 func (c *Cluster) recoverHost(folder string) (Host, error) {
 	agent, err := config.LoadAgent(filepath.Join(folder, "agent.yaml"))
 	if err != nil {

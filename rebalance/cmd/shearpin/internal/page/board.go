@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// board has the latest version of each part of the page. All viewers read the same one, each at its own pace: a slow one skips versions,
+// board has the latest version of each part of the page. All viewers read the same one, each at its own rate: a slow one skips versions,
 // and costs no memory.
 type board struct {
 	mu    sync.Mutex

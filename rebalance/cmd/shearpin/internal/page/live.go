@@ -46,7 +46,7 @@ type session struct {
 // NewLive makes a Live without viewers.
 func NewLive(source Source) *Live { return &Live{source: source, History: newHistory()} }
 
-// Viewer is whoever has opened the page.
+// Viewer is a user who has opened the page.
 type Viewer struct {
 	Name  string `json:"name"`
 	Admin bool   `json:"admin"`

@@ -63,7 +63,7 @@ func (b *browser) Write(p []byte) (int, error) {
 	return b.text.Write(p)
 }
 
-// read returns what has come since the last call.
+// read returns the updates received since the last call.
 func (b *browser) read() string {
 	synctest.Wait()
 	b.mu.Lock()

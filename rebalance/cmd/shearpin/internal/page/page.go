@@ -19,8 +19,7 @@ var static embed.FS
 // Patterns are those of an [http.ServeMux] for [Files].
 var Patterns = []string{"GET /{$}", "GET /page/{file}"}
 
-// policy is the content security policy. The page may only access its own files and the cluster's managers. With trusted types the browser refuses to turn
-// any text into markup, so a name stays text even if a script has a mistake.
+// policy is the content security policy. The page may only access its own files and the cluster's managers. With trusted types the browser refuses to turn any text into markup, so a name stays text even if a script has a bug.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'%s; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 

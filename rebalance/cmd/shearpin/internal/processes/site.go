@@ -63,7 +63,7 @@ type Site struct {
 	processes []*Process
 }
 
-// passwordVariable is what engines, agents and managers read the password from.
+// passwordVariable is the environment variable that passes the password to engines, agents and managers.
 const passwordVariable = "SHEARPIN_PASSWORD" //nolint:gosec // its name
 
 // New makes a site without processes. Close it when done.
@@ -305,7 +305,7 @@ func (s *Site) trust(pair string, pairs transport.Pairs) (map[string]any, error)
 	return map[string]any{"ca": "ca.pem", "certificate": pair + ".pem", "key": pair + ".key"}, err
 }
 
-// common adds what managers and agents have in common.
+// common adds the settings that managers and agents share.
 func (s *Site) common(file map[string]any) map[string]any {
 	file["log"] = map[string]any{"format": config.FormatJSON}
 	if s.opts.Debug {

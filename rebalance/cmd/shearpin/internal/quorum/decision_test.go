@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// states are what a member can be, by the word for it in testdata/steps.
+// states are the states of a member, by their names in testdata/steps.
 var states = map[string]Member{
 	"up": {Name: "started", Works: true}, "down": {Name: "started"}, "unstarted": {},
 	"learner": {Name: "started", Learner: true}, "unstarted-learner": {Learner: true},

@@ -46,7 +46,7 @@ func Reach(ctx context.Context, o etcd.Options, goal Goal, report func(Step)) ([
 			report(step)
 			continue
 		}
-		if ctx.Err() == nil { // otherwise the previous error says more
+		if ctx.Err() == nil { // otherwise the previous error is more informative
 			failure = err
 		}
 		if !timing.Sleep(ctx, retryInterval) {

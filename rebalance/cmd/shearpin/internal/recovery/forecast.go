@@ -31,7 +31,7 @@ var consequences = [...]string{
 	theActive:   "keep their active, which lacks changes only if it has crashed, or if the lost machines carried on without it",
 }
 
-// Bucket is what the survivors have of a bucket.
+// Bucket describes the copies of a bucket on the surviving nodes.
 type Bucket struct {
 	vbuckets int
 	best     map[uint16]bestCopy

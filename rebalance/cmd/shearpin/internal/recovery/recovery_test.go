@@ -246,7 +246,7 @@ func TestASecondRecoveryFollowsBeforeAnyRebalance(t *testing.T) {
 	})
 }
 
-// dying is a store that accepts only so many writes.
+// dying is a store that accepts only a limited number of writes.
 type dying struct {
 	store.Store
 

@@ -41,7 +41,7 @@ type route struct {
 	serve   http.HandlerFunc
 }
 
-// routes lists all paths; openapi.json describes them. Whatever changes something goes through change or create:
+// routes lists all paths; openapi.json describes them. Every request that changes state goes through change or create:
 // only admins may do it, and it is audited.
 func (m *Manager) routes() []route {
 	api := func(method, path string, needed role, timeout time.Duration, status int, w jsonHandler) route {
@@ -243,7 +243,7 @@ func read[T any](r *http.Request) (in T, err error) {
 		return in, unreadable(err)
 	}
 	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
-		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: there is something after the JSON value"}
+		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: unexpected data after the JSON value"}
 	}
 	return in, nil
 }

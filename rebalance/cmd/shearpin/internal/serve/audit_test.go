@@ -46,7 +46,7 @@ func TestTheAuditRecordsWhoChangedWhatAndWhy(t *testing.T) {
 	for i, want := range []struct{ who, from, what, reason, cause string }{
 		{"admin", "127.0.0.1:", `PUT /api/v1/throttle { "moves_per_node": 2 }`, odd, ""},
 		{"admin", "127.0.0.1:", `POST /api/v1/failover {"nodes": ["n7"], "who": "mallory", "reason": "x"}`, "", "unknown node"},
-		{"admin", "127.0.0.1:", "POST /api/v1/nodes", "", "unknown field"}, // whatever it was, it may be secret
+		{"admin", "127.0.0.1:", "POST /api/v1/nodes", "", "unknown field"}, // the content may be secret
 		{"uid ", "unix socket, pid ", "POST /api/v1/janitor", odd, ""},
 	} {
 		e := entries[i]

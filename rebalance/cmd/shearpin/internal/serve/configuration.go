@@ -68,8 +68,7 @@ func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, e
 	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().withAge(), Release: release.Name}, err
 }
 
-// Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. A file with mistakes changes nothing; the
-// mistakes are returned as a *[client.Problem].
+// Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. An invalid file changes nothing; its validation errors are returned as a *[client.Problem].
 func (m *Manager) Reload(ctx context.Context) (client.Reloaded, error) {
 	signal := caller{who: "signal", from: "SIGHUP"}
 	done, err := m.reloadFile(rebalance.WithOrigin(ctx, rebalance.Origin{Who: signal.who}))
@@ -97,7 +96,7 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 		m.configuration.refused(mistakes)
 		m.log.Warn("configuration_refused", "file", m.config.Path, "errors", mistakes)
 		return client.Reloaded{}, &client.Problem{
-			Code: client.CodeBadConfig, Text: "the configuration stays as it was, because the file has mistakes:\n" + err.Error(),
+			Code: client.CodeBadConfig, Text: "the configuration is unchanged, because the file has errors:\n" + err.Error(),
 		}
 	}
 	before := m.configuration.current()

@@ -39,7 +39,7 @@ func TestTheConfigurationIsReadAgain(t *testing.T) {
 	is, _ := status()
 	assert.Equal(t, client.Configuration{File: s.config.Path, Read: is.Read}, is)
 
-	// Mistakes change nothing.
+	// An invalid file changes nothing.
 	save(s.text + "log: {level: debug}\nverify: all\n")
 	_, err = s.manager.Reload(t.Context())
 	problem := &client.Problem{}

@@ -106,7 +106,7 @@ func refuseMissing(in client.RebalanceRequest, buckets []rebalance.BucketStatus,
 	if in.Plan != nil {
 		return nil // a plan names its own buckets
 	}
-	// Removing a node may be what lets the buckets be created.
+	// Removing a node may unblock the creation of the buckets.
 	all := len(in.Buckets) == 0 && len(buckets) == 0 && len(in.Keep)+len(in.Remove) == 0
 	for _, b := range missing {
 		if all || slices.Contains(in.Buckets, b.Name) {

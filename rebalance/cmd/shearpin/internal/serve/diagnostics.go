@@ -78,7 +78,7 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(hide(text.Bytes())) // fails only if the client has disconnected
 }
 
-// Version writes what this program was built from, and where it runs.
+// Version writes the program's build information and platform.
 func Version(w io.Writer) error {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

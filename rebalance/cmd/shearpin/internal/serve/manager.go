@@ -247,7 +247,7 @@ func (m *Manager) stopRebalance(ctx context.Context) {
 	}
 }
 
-// release closes whatever is open.
+// release closes all open resources.
 func (m *Manager) release(ctx context.Context) error {
 	m.end()
 	var errs []error

@@ -202,7 +202,7 @@ type use struct {
 	answer reflect.Type
 }
 
-// usesOf calls each method of the client, and returns by pattern which have asked for it.
+// usesOf calls each method of the client, and returns the methods that use each route pattern.
 func usesOf(t *testing.T, routes []route) map[string][]use {
 	mux, asked := http.NewServeMux(), make(chan *http.Request, 1)
 	for _, r := range routes {
@@ -311,7 +311,7 @@ func (s *schemas) orNull(t reflect.Type) object {
 	return with(s.of(t), "nullable", true)
 }
 
-// with adds a key to a schema. Beside a reference it would be ignored.
+// with adds a key to a schema. Next to a $ref, it would be ignored.
 func with(schema object, key string, value any) object {
 	switch {
 	case value == "":

@@ -223,7 +223,7 @@ func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 		{http.MethodPost, "/api/v1/rebalances", "{", 400, client.CodeBadRequest, "unexpected EOF"},
 		{http.MethodPost, "/api/v1/rebalances", `{"kep": []}`, 400, client.CodeBadRequest, `unknown field \"kep\"`},
 		{http.MethodPost, "/api/v1/rebalances", `{"keep": 7}`, 400, client.CodeBadRequest, `"field":"keep","value":"number"`},
-		{http.MethodPost, "/api/v1/rebalances", `{} {}`, 400, client.CodeBadRequest, "there is something after the JSON value"},
+		{http.MethodPost, "/api/v1/rebalances", `{} {}`, 400, client.CodeBadRequest, "unexpected data after the JSON value"},
 		{http.MethodPost, "/api/v1/rebalances", `{"keep": ["n7"]}`, 404, client.CodeUnknownNode, `unknown node \"n7\"`},
 		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n7"]}`, 404, client.CodeUnknownNode, `unknown node \"n7\"`},
 		{http.MethodPost, "/api/v1/rebalances", `{"remove": ["n0", "n1"]}`, 400, client.CodeBadRequest, "would leave no nodes"},
@@ -315,7 +315,7 @@ func (s *site) idle() {
 	}, within, time.Millisecond)
 }
 
-// slow are limits that neither end a hanging rebalance nor delay stopping it.
+// slow are timeouts that neither end a hanging rebalance nor delay stopping it.
 const slow = "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n" +
 	"limits: {grace: 100ms, replication: {add: 1h, grace: 100ms}, move: {stream: 1h}}\n"
 
@@ -478,7 +478,7 @@ func TestADeletedSocketComesBack(t *testing.T) {
 	assert.NoFileExists(t, path)
 }
 
-// By the time the manager closes, the path may belong to somebody else.
+// By the time the manager closes, the path may belong to another process.
 func TestAnotherProgramsSocketIsNotRemoved(t *testing.T) {
 	s := newSite(t, "")
 	path, other := s.manager.Socket(), filepath.Join(s.dir, "other")

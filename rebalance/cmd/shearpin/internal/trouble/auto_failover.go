@@ -88,9 +88,9 @@ func addBack(r cluster.Return) Finding {
 	case r.Obstacle != "":
 		return findingf(Warning, "%s can't be added back automatically for now: %s", r.Node, r.Obstacle)
 	case r.At.IsZero():
-		return findingf(Note, "%s will be added back automatically once it is well again", r.Node)
+		return findingf(Note, "%s will be added back automatically once it is healthy again", r.Node)
 	}
-	return findingf(Note, "%s will be added back at %s if it stays well", r.Node, Stamp(r.At))
+	return findingf(Note, "%s will be added back at %s if it stays healthy", r.Node, Stamp(r.At))
 }
 
 // rebalancePending reports whether the manager will start a rebalance by itself.

@@ -19,7 +19,7 @@ type Level string
 
 // The levels.
 const (
-	// Critical means that clients or data are affected now, or that nothing is repaired until somebody decides.
+	// Critical means that clients or data are affected now, or that nothing is repaired until an operator decides.
 	Critical Level = "critical"
 	// Warning means that the next fault may do harm, or that something has failed.
 	Warning Level = "warning"

@@ -1,4 +1,4 @@
-// Package web has what the HTTP servers of this command share: which requests they accept, and how they answer.
+// Package web has the code that the HTTP servers of this command share: which requests they accept, and how they answer.
 package web
 
 import (
@@ -68,7 +68,7 @@ func Extend(w http.ResponseWriter, limit time.Duration) {
 
 // FieldError is a bad field in a request.
 type FieldError struct {
-	// Field is the path in the body, or the name of a header or parameter. Value is what was sent, nil if Why has it.
+	// Field is the path in the body, or the name of a header or parameter. Value is the submitted value, or nil if Why includes it.
 	Field string
 	Value any
 	Why   string
@@ -99,9 +99,9 @@ func Check(r *http.Request, allowed Callers) (status int, err *FieldError) {
 	case !allowed.AnyHost && !loopback.Is(r.Host):
 		return http.StatusForbidden, &FieldError{"Host", r.Host, "is not this machine"}
 	case origin != "" && !allowed.OwnPage:
-		return http.StatusForbidden, &FieldError{"Origin", origin, "pages in browsers are not served"}
+		return http.StatusForbidden, &FieldError{"Origin", origin, "requests from browsers are refused"}
 	case origin != "" && origin != "https://"+r.Host && (origin != "http://"+r.Host || r.TLS != nil): // a proxy may have terminated TLS
-		return http.StatusForbidden, &FieldError{"Origin", origin, "pages of other sites are not served"}
+		return http.StatusForbidden, &FieldError{"Origin", origin, "cross-site requests are refused"}
 	case reads, kind == "" && r.ContentLength == 0 && !strings.HasPrefix(r.UserAgent(), "Mozilla/"): // generated clients omit Content-Type if there is no body
 	case media != "application/json" || !strings.EqualFold(cmp.Or(parameters["charset"], "utf-8"), "utf-8"):
 		return http.StatusUnsupportedMediaType, &FieldError{"Content-Type", strconv.Quote(kind), "must be application/json"}

@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/webtest"
 )
 
-// Whoever can reach a server can open connections, but not any number of them, and not for long without saying anything.
+// Connections are limited in number, and idle ones time out.
 func TestSilentConnectionsAreLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conns, end := webtest.Connect(t, web.NewServer(http.NotFoundHandler()), 300)

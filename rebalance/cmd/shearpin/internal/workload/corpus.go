@@ -17,7 +17,7 @@ import (
 // long, so a slower write is a failure of the cluster.
 const writeTimeout = 30 * time.Second
 
-// Corpus is the set of documents and what is known about them.
+// Corpus is the set of documents and their expected versions.
 type Corpus struct {
 	Content Content
 	Ledger  *Ledger

@@ -66,7 +66,7 @@ func (f Found) String() string {
 	case !f.Exists:
 		return "no document"
 	case !f.Known:
-		return "a value that nobody wrote"
+		return "a value that was never written"
 	}
 	return fmt.Sprintf("version %d", f.Version)
 }

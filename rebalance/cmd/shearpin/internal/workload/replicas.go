@@ -21,7 +21,7 @@ const statsTimeout = 10 * time.Second
 // Node is a node's name and address.
 type Node struct{ Name, Addr string }
 
-// Mismatch is a copy that is not what the map says.
+// Mismatch is a copy that doesn't match the map.
 type Mismatch struct {
 	VB uint16
 	// Active and Replica are node names; if the active itself is wrong, both name it.

@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// writeInterval is the time between the writes of one writer. Writers are there to be disturbed by the rebalance, not to compete
+// writeInterval is the time between the writes of one writer. Writers should observe the rebalance, not compete
 // with it for the CPU.
 const writeInterval = time.Millisecond
 

@@ -34,7 +34,7 @@ type Plan struct {
 	// Notes are what the operator should know before agreeing, such as the effect on clients.
 	Notes []string
 	Steps []Step
-	// Operator is set by whoever runs or prints the plan.
+	// Operator is set by the caller that runs or prints the plan.
 	Operator Operator
 
 	// command is the command line that repeats the plan, as the history has it. resumes means that the plan includes an unfinished earlier one.

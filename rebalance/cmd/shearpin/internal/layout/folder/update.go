@@ -62,7 +62,7 @@ func Seal(dir string) ([]byte, error) {
 	return aead.Seal([]byte(sealFormat), nil, packed, nil), nil
 }
 
-// record is what a machine knows.
+// record is the history that one machine has stored.
 type record struct {
 	host   string
 	lines  layout.Changes
