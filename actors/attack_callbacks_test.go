@@ -18,32 +18,32 @@ import (
 	"github.com/shearpin/shearpin/actors/actortest"
 )
 
-// anywhere runs f in one of its callbacks. The other callbacks lead there, and then end normally or with boom.
-type anywhere struct {
+// callbackRunner runs f in one of its callbacks. The other callbacks lead there, and then end normally or with boom.
+type callbackRunner struct {
 	where string
 	f     func(c *actors.Context) error
 	bus   *actors.Bus[int]
 }
 
-func (p *anywhere) at(where string, c *actors.Context) error {
-	if p.where == where {
-		return p.f(c)
+func (r *callbackRunner) at(where string, c *actors.Context) error {
+	if r.where == where {
+		return r.f(c)
 	}
 	return nil
 }
 
-func (p *anywhere) Init(c *actors.Context) error { return p.at("Init", c) }
+func (r *callbackRunner) Init(c *actors.Context) error { return r.at("Init", c) }
 
-func (p *anywhere) HandleCall(c *actors.Context, _ actors.From, _ any) error {
-	if p.where == "late idle timeout" {
+func (r *callbackRunner) HandleCall(c *actors.Context, _ actors.From, _ any) error {
+	if r.where == "late idle timeout" {
 		c.SetIdleTimeout(time.Microsecond, "x") // the call cancelled it
 	}
-	return p.at("HandleCall", c) // without an answer
+	return r.at("HandleCall", c) // without an answer
 }
 
 // HandleCast does whatever triggers the callback under test.
-func (p *anywhere) HandleCast(c *actors.Context, _ any) error {
-	switch p.where {
+func (r *callbackRunner) HandleCast(c *actors.Context, _ any) error {
+	switch r.where {
 	case "Continue":
 		c.Continue("x")
 	case "idle timeout":
@@ -60,12 +60,12 @@ func (p *anywhere) HandleCast(c *actors.Context, _ any) error {
 		c.TrapExits()
 		c.Link(nil)
 	case "Go":
-		c.Go(func(context.Context) any { return p.f(c) }) // uses c only to match the others
+		c.Go(func(context.Context) any { return r.f(c) }) // uses c only to match the others
 	case "wrap":
-		p.bus.Forward(c.Self(), func(int) any { return p.f(c) })
-		go p.bus.Publish(1)
+		r.bus.Forward(c.Self(), func(int) any { return r.f(c) })
+		go r.bus.Publish(1)
 	case "Terminate", "log handler", "error text", "FormatStatus":
-		return faultyError{p.where == "error text"}
+		return faultyError{r.where == "error text"}
 	case "HandleStop":
 		go func() { _ = c.Self().Stop(context.Background(), errBoom) }()
 	case "HandleCall":
@@ -73,29 +73,29 @@ func (p *anywhere) HandleCast(c *actors.Context, _ any) error {
 	case "HandleInfo":
 		c.Send(c.Self(), "x")
 	}
-	return p.at("HandleCast", c)
+	return r.at("HandleCast", c)
 }
 
-func (p *anywhere) HandleInfo(c *actors.Context, _ any) error {
-	switch p.where {
+func (r *callbackRunner) HandleInfo(c *actors.Context, _ any) error {
+	switch r.where {
 	case "Continue", "idle timeout", "late idle timeout", "timer", "Down", "Response", "Exit", "HandleInfo":
-		return p.f(c)
+		return r.f(c)
 	}
 	return nil
 }
 
-func (p *anywhere) HandleStop(c *actors.Context, reason error) error {
-	if err := p.at("HandleStop", c); err != nil {
+func (r *callbackRunner) HandleStop(c *actors.Context, reason error) error {
+	if err := r.at("HandleStop", c); err != nil {
 		return err
 	}
 	return reason
 }
 
-func (p *anywhere) Terminate(c *actors.Context, _ error) { _ = p.at("Terminate", c) }
+func (r *callbackRunner) Terminate(c *actors.Context, _ error) { _ = r.at("Terminate", c) }
 
-func (p *anywhere) FormatStatus(s actors.Status) actors.Status {
-	if p.where == "FormatStatus" {
-		_ = p.f(nil)
+func (r *callbackRunner) FormatStatus(s actors.Status) actors.Status {
+	if r.where == "FormatStatus" {
+		_ = r.f(nil)
 	}
 	return s
 }
@@ -147,30 +147,30 @@ func TestCrashesUnderStress(t *testing.T) {
 				sys := actortest.NewSystem(t, actors.Options{Logger: slog.New(handler)})
 				rng := rand.New(rand.NewPCG(3, uint64(len(where))))
 				for round := range 20 {
-					p := &anywhere{where: where, bus: actors.NewBus[int](), f: func(*actors.Context) error { crash(); return nil }}
-					crashOnce(t, sys, rng, p, round%2 == 0)
+					r := &callbackRunner{where: where, bus: actors.NewBus[int](), f: func(*actors.Context) error { crash(); return nil }}
+					crashOnce(t, sys, rng, r, round%2 == 0)
 				}
 			})
 		}
 	}
 }
 
-func crashOnce(t *testing.T, sys *actors.System, rng *rand.Rand, p *anywhere, kill bool) {
+func crashOnce(t *testing.T, sys *actors.System, rng *rand.Rand, r *callbackRunner, kill bool) {
 	t.Helper()
-	diary, watcher := startDiary(t, sys)
+	history, watcher := startRecorder(t, sys)
 	var victim *actors.PID
 	_, err := watcher.Call(t.Context(), func(c *actors.Context) {
 		var ref actors.Ref
 		var err error
-		if victim, ref, err = c.StartMonitor(p, actors.WithName("victim")); err != nil {
+		if victim, ref, err = c.StartMonitor(r, actors.WithName("victim")); err != nil {
 			return
 		}
-		diary.note(monitored{ref})
-		diary.note(linked{victim})
+		history.note(monitored{ref})
+		history.note(linked{victim})
 		c.Link(victim)
 	})
 	require.NoError(t, err)
-	if p.where == "Init" {
+	if r.where == "Init" {
 		require.Nil(t, victim)
 	} else {
 		outcomes := make(chan error, 1)
@@ -191,7 +191,7 @@ func crashOnce(t *testing.T, sys *actors.System, rng *rand.Rand, p *anywhere, ki
 	}
 	calm(t, sys, 1)
 	settle2(t, watcher)
-	require.Empty(t, checkDiary(diary.diary, true, finalWorld()))
+	require.Empty(t, checkHistory(history.history, true, finalWorld()))
 	require.Nil(t, sys.Whereis("victim"))
 	require.Equal(t, [3]int{}, watcher.Relations())
 	watcher.Kill()
@@ -218,8 +218,8 @@ func TestStuckCallbacksUnderStress(t *testing.T) {
 func stuckOnce(t *testing.T, sys *actors.System, where string, round int) {
 	t.Helper()
 	inside, leave := make(chan *actors.Context, 1), make(chan struct{})
-	other, otherPID := startDiary(t, sys)
-	p := &anywhere{where: where, bus: actors.NewBus[int](), f: func(c *actors.Context) error {
+	other, otherPID := startRecorder(t, sys)
+	r := &callbackRunner{where: where, bus: actors.NewBus[int](), f: func(c *actors.Context) error {
 		inside <- c
 		<-leave
 		haunt(t, c, otherPID)
@@ -234,7 +234,7 @@ func stuckOnce(t *testing.T, sys *actors.System, where string, round int) {
 	}}
 	started := make(chan error, 1)
 	go func() {
-		pid, err := sys.Start(context.Background(), p, actors.WithName("victim"))
+		pid, err := sys.Start(context.Background(), r, actors.WithName("victim"))
 		pid.Cast("get stuck")
 		started <- err
 	}()
@@ -266,15 +266,15 @@ func stuckOnce(t *testing.T, sys *actors.System, where string, round int) {
 	require.GreaterOrEqual(t, sys.Lingering(), 1)
 	require.Equal(t, sys.Lingering(), victim.Lingering())
 	settle2(t, otherPID)
-	require.Empty(t, checkDiary(other.diary, true, finalWorld()))
-	heard := len(other.diary)
+	require.Empty(t, checkHistory(other.history, true, finalWorld()))
+	heard := len(other.history)
 	require.Equal(t, 4, heard, "Down and Exit")
 	_, second := start(t, sys, false, actors.WithName("victim"))
 
 	close(leave)
 	actortest.Eventually(t, func() bool { return sys.Lingering() == 0 })
 	settle2(t, otherPID)
-	require.Len(t, other.diary, heard)
+	require.Len(t, other.history, heard)
 	require.Same(t, second, sys.Whereis("victim"))
 	require.Len(t, sys.Processes(), 2)
 	second.Kill()
@@ -318,7 +318,7 @@ func TestAPanicInWrapCrashesTheSubscriber(t *testing.T) {
 		check func(*testing.T, error)
 	}{
 		"panic":  {func(int) any { panic(errBoom) }, isPanicIn("attack_callbacks_test.go")},
-		"goexit": {func(int) any { runtime.Goexit(); return nil }, is(actors.ErrGoexit)},
+		"goexit": {func(int) any { runtime.Goexit(); return nil }, expect(actors.ErrGoexit)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			sys := newSystem(t)

@@ -31,7 +31,7 @@ func dying(t *testing.T, p *PID, reason error) {
 
 func startActing(t *testing.T, s *System, opts ...StartOption) *PID {
 	t.Helper()
-	p, err := s.Start(t.Context(), acting{}, opts...)
+	p, err := s.Start(t.Context(), funcRunner{}, opts...)
 	require.NoError(t, err)
 	return p
 }
@@ -55,7 +55,7 @@ func TestUnlinkFromADyingProcess(t *testing.T) {
 	require.False(t, k.cut(victim, false))
 	require.True(t, p.Alive())
 	require.Equal(t, [3]int{0, 1, 0}, p.Relations())
-	bury(victim)
+	finishExits(victim)
 	require.NoError(t, s.Close(t.Context()))
 }
 
@@ -66,7 +66,7 @@ func TestADeadProcessCannotUnlink(t *testing.T) {
 	linkInternally(t, p, victim)
 	dying(t, victim, Killed)
 	victim.context.Unlink(p)
-	bury(victim)
+	finishExits(victim)
 	require.Equal(t, Killed, p.Reason())
 	require.NoError(t, s.Close(t.Context()))
 }
@@ -79,7 +79,7 @@ func TestNameOfADyingProcessIsFree(t *testing.T) {
 	require.Nil(t, s.Whereis("x"))
 	second := startActing(t, s, WithName("x"))
 	require.Same(t, second, s.Whereis("x"))
-	bury(victim)
+	finishExits(victim)
 	require.Same(t, second, s.Whereis("x"))
 	require.NoError(t, s.Close(t.Context()))
 }

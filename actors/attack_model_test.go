@@ -9,7 +9,7 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// A history lists the actions of one process and the signals that it received, in order. The rules in doc.go constrain histories, and checkDiary
+// A history lists the actions of one process and the signals that it received, in order. The rules in doc.go constrain histories, and checkHistory
 // checks all of them.
 //
 // Its entries are the types below, plus Down, Exit and Response as they arrived.
@@ -40,13 +40,13 @@ type world struct {
 	confirmed func(from *actors.PID) int
 }
 
-// checkDiary returns the violations in a history. Its owner may have died partway; if it survived, it must have received every signal that was due.
-func checkDiary(diary []any, survived bool, w world) []string {
-	c := &diaryChecker{
+// checkHistory returns the violations in a history. Its owner may have died partway; if it survived, it must have received every signal that was due.
+func checkHistory(history []any, survived bool, w world) []string {
+	c := &historyChecker{
 		w: w, refs: map[actors.Ref]string{}, dead: map[*actors.PID]bool{}, seqs: map[*actors.PID]int{}, links: map[*actors.PID]*linkStory{},
 		tags: map[int]int{}, timers: map[int]string{},
 	}
-	for _, entry := range diary {
+	for _, entry := range history {
 		c.enter(entry)
 	}
 	if survived {
@@ -55,7 +55,7 @@ func checkDiary(diary []any, survived bool, w world) []string {
 	return c.faults
 }
 
-type diaryChecker struct {
+type historyChecker struct {
 	w      world
 	refs   map[actors.Ref]string
 	dead   map[*actors.PID]bool // a Down has said so
@@ -73,20 +73,20 @@ type linkStory struct {
 	open                bool
 }
 
-func (c *diaryChecker) must(ok bool, fault string) {
+func (c *historyChecker) must(ok bool, fault string) {
 	if !ok {
 		c.faults = append(c.faults, fault)
 	}
 }
 
-func (c *diaryChecker) link(pid *actors.PID) *linkStory {
+func (c *historyChecker) link(pid *actors.PID) *linkStory {
 	if c.links[pid] == nil {
 		c.links[pid] = &linkStory{}
 	}
 	return c.links[pid]
 }
 
-func (c *diaryChecker) enter(entry any) {
+func (c *historyChecker) enter(entry any) {
 	switch e := entry.(type) {
 	case monitored:
 		c.must(c.refs[e.ref] == "", "a ref was given twice")
@@ -98,9 +98,9 @@ func (c *diaryChecker) enter(entry any) {
 		c.must(c.refs[e.Ref] != "dropped", "Down after Demonitor")
 		c.must(c.refs[e.Ref] != "told", "second Down")
 		c.refs[e.Ref] = "told"
-		truth := c.w.reason(e.PID)
-		c.must(truth != nil, "Down of a living process")
-		c.must(e.Reason == truth || e.Reason == actors.NoProcess, "Down with another reason")
+		actual := c.w.reason(e.PID)
+		c.must(actual != nil, "Down of a living process")
+		c.must(e.Reason == actual || e.Reason == actors.NoProcess, "Down with another reason")
 		c.must(c.seqs[e.PID] >= c.w.confirmed(e.PID), "Down before a message sent before")
 		c.dead[e.PID] = true
 	case numbered:
@@ -138,24 +138,24 @@ func (c *diaryChecker) enter(entry any) {
 }
 
 // number checks a message or signal that its sender numbered.
-func (c *diaryChecker) number(e numbered) {
+func (c *historyChecker) number(e numbered) {
 	c.must(e.seq == c.seqs[e.from]+1, "a message was lost, doubled or overtaken")
 	c.must(!c.dead[e.from], "a message after its sender's Down")
 	c.seqs[e.from] = e.seq
 }
 
-func (c *diaryChecker) exit(e actors.Exit) {
+func (c *historyChecker) exit(e actors.Exit) {
 	if s := new(numberedSignal); errors.As(e.Reason, &s) && s.from == e.PID {
 		c.number(s.numbered)
 		return
 	}
 	s := c.link(e.PID)
 	s.exits++
-	truth := c.w.reason(e.PID)
+	actual := c.w.reason(e.PID)
 	c.must(s.exits <= s.made, "more Exits than links")
-	c.must(truth != nil, "Exit of a living process")
-	c.must(e.Reason == truth || e.Reason == actors.NoProcess, "Exit with another reason")
-	if e.Reason == truth && truth != actors.NoProcess {
+	c.must(actual != nil, "Exit of a living process")
+	c.must(e.Reason == actual || e.Reason == actors.NoProcess, "Exit with another reason")
+	if e.Reason == actual && actual != actors.NoProcess {
 		s.truths++
 		c.must(s.truths == 1, "the same death by two Exits")
 	}
@@ -164,7 +164,7 @@ func (c *diaryChecker) exit(e actors.Exit) {
 }
 
 // finish checks that a surviving process has received all its signals.
-func (c *diaryChecker) finish() {
+func (c *historyChecker) finish() {
 	for _, state := range c.refs {
 		c.must(state != "held", "a Down is missing")
 	}
@@ -213,11 +213,11 @@ func TestTheHistoryCheckerDetectsViolations(t *testing.T) {
 		fired{1},
 		disarmed{2},
 	}
-	require.Empty(t, checkDiary(good, true, w))
-	require.Empty(t, checkDiary([]any{first, linked{gone}, unlinked{gone}, exit, monitored{ref}, demonitored{ref}}, true, w))
-	require.Empty(t, checkDiary(good[:6], false, w), "who dies need not hear of all")
+	require.Empty(t, checkHistory(good, true, w))
+	require.Empty(t, checkHistory([]any{first, linked{gone}, unlinked{gone}, exit, monitored{ref}, demonitored{ref}}, true, w))
+	require.Empty(t, checkHistory(good[:6], false, w), "who dies need not hear of all")
 
-	for fault, diary := range map[string][]any{
+	for fault, history := range map[string][]any{
 		"a ref was given twice":                         {monitored{ref}, monitored{ref}},
 		"Down without a monitor":                        {first, down},
 		"Down after Demonitor":                          {monitored{ref}, demonitored{ref}, first, down},
@@ -241,6 +241,6 @@ func TestTheHistoryCheckerDetectsViolations(t *testing.T) {
 		"a Response is missing":                         {requested{1}},
 		"a timer was lost":                              {armed{1}},
 	} {
-		require.Contains(t, checkDiary(diary, true, w), fault)
+		require.Contains(t, checkHistory(history, true, w), fault)
 	}
 }

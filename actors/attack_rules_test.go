@@ -58,15 +58,15 @@ func finalWorld() world {
 	return world{reason: (*actors.PID).Reason, confirmed: func(*actors.PID) int { return 0 }}
 }
 
-// keepingDiary is a process that traps exits and records the signals that it receives.
-type keepingDiary struct {
+// historyRecorder is a process that traps exits and records the signals that it receives.
+type historyRecorder struct {
 	actors.Base
-	diary []any
+	history []any
 }
 
-func (p *keepingDiary) Init(c *actors.Context) error { c.TrapExits(); return nil }
+func (r *historyRecorder) Init(c *actors.Context) error { c.TrapExits(); return nil }
 
-func (p *keepingDiary) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (r *historyRecorder) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	if f, ok := msg.(func(*actors.Context)); ok {
 		f(c)
 	}
@@ -74,20 +74,20 @@ func (p *keepingDiary) HandleCall(c *actors.Context, from actors.From, msg any) 
 	return nil
 }
 
-func (p *keepingDiary) HandleInfo(_ *actors.Context, msg any) error {
-	p.diary = append(p.diary, msg)
+func (r *historyRecorder) HandleInfo(_ *actors.Context, msg any) error {
+	r.history = append(r.history, msg)
 	return nil
 }
 
-func (p *keepingDiary) note(entry any) { p.diary = append(p.diary, entry) }
+func (r *historyRecorder) note(entry any) { r.history = append(r.history, entry) }
 
-func startDiary(t *testing.T, sys *actors.System) (*keepingDiary, *actors.PID) {
+func startRecorder(t *testing.T, sys *actors.System) (*historyRecorder, *actors.PID) {
 	t.Helper()
-	p := &keepingDiary{}
-	pid, err := sys.Start(t.Context(), p)
+	r := &historyRecorder{}
+	pid, err := sys.Start(t.Context(), r)
 	require.NoError(t, err)
 	t.Cleanup(pid.Kill)
-	return p, pid
+	return r, pid
 }
 
 // A monitor that is removed while its process dies gives either no Down or one before the removal; a monitor that is
@@ -95,7 +95,7 @@ func startDiary(t *testing.T, sys *actors.System) (*keepingDiary, *actors.PID) {
 func TestDemonitorUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
-		diary, pid := startDiary(t, sys)
+		history, pid := startRecorder(t, sys)
 		_, victim := start(t, sys, false)
 		n := rng.IntN(8)
 		attack(rng,
@@ -106,12 +106,12 @@ func TestDemonitorUnderStress(t *testing.T) {
 					var refs []actors.Ref
 					for range 10 {
 						refs = append(refs, c.Monitor(victim))
-						diary.note(monitored{refs[len(refs)-1]})
+						history.note(monitored{refs[len(refs)-1]})
 					}
 					yields(n)
 					for _, ref := range refs[:5] {
 						c.Demonitor(ref)
-						diary.note(demonitored{ref})
+						history.note(demonitored{ref})
 					}
 				})
 				assert.NoError(t, err)
@@ -119,7 +119,7 @@ func TestDemonitorUnderStress(t *testing.T) {
 		actortest.AwaitDeath(t, victim)
 		calm(t, sys, 1)
 		settle2(t, pid)
-		require.Empty(t, checkDiary(diary.diary, true, finalWorld()))
+		require.Empty(t, checkHistory(history.history, true, finalWorld()))
 		require.Equal(t, [3]int{}, pid.Relations())
 		pid.Kill()
 		calm(t, sys, 0)
@@ -139,13 +139,13 @@ func settle2(t *testing.T, pid *actors.PID) {
 func TestLinkToADyingProcessUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
-		diary, pid := startDiary(t, sys)
+		history, pid := startRecorder(t, sys)
 		_, victim := start(t, sys, false)
 		_, brittle := start(t, sys, false)
 		attack(rng,
 			func() { victim.Exit(errBoom) },
 			func() {
-				_, err := pid.Call(t.Context(), func(c *actors.Context) { diary.note(linked{victim}); c.Link(victim) })
+				_, err := pid.Call(t.Context(), func(c *actors.Context) { history.note(linked{victim}); c.Link(victim) })
 				assert.NoError(t, err)
 			},
 			func() { brittle.Send(actortest.Func(func(c *actors.Context) error { c.Link(victim); return nil })) },
@@ -154,24 +154,23 @@ func TestLinkToADyingProcessUnderStress(t *testing.T) {
 		require.True(t, errors.Is(brittle.Reason(), errBoom) || errors.Is(brittle.Reason(), actors.NoProcess))
 		calm(t, sys, 1)
 		settle2(t, pid)
-		require.Len(t, diary.diary, 2)
-		require.Empty(t, checkDiary(diary.diary, true, finalWorld()))
+		require.Len(t, history.history, 2)
+		require.Empty(t, checkHistory(history.history, true, finalWorld()))
 		pid.Kill()
 		calm(t, sys, 0)
 	}
 }
 
-// Two linked processes die of different causes while both cut the link, and a third is linked to each: the third hears
-// of each death once, with the true reason, and no table leaks.
+// Two linked processes die of different causes while both cut the link, and a third is linked to each: the third learns of each death once, with the true reason, and no table leaks.
 func TestUnlinkWhileBothProcessesDie(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {
-		diary, pid := startDiary(t, sys)
+		history, pid := startRecorder(t, sys)
 		_, a := start(t, sys, false)
 		_, b := start(t, sys, false)
 		link(t, a, b)
 		for _, victim := range []*actors.PID{a, b} {
-			_, err := pid.Call(t.Context(), func(c *actors.Context) { diary.note(linked{victim}); c.Link(victim) })
+			_, err := pid.Call(t.Context(), func(c *actors.Context) { history.note(linked{victim}); c.Link(victim) })
 			require.NoError(t, err)
 		}
 		cut := func(from, other *actors.PID) func() {
@@ -184,7 +183,7 @@ func TestUnlinkWhileBothProcessesDie(t *testing.T) {
 		actortest.AwaitDeath(t, b)
 		calm(t, sys, 1)
 		settle2(t, pid)
-		require.Empty(t, checkDiary(diary.diary, true, finalWorld()))
+		require.Empty(t, checkHistory(history.history, true, finalWorld()))
 		for _, dead := range []*actors.PID{a, b, pid} {
 			require.Equal(t, [3]int{}, dead.Relations())
 		}
@@ -198,7 +197,7 @@ func TestUnlinkWhileBothProcessesDie(t *testing.T) {
 func crowd(t *testing.T, sys *actors.System) (members []*actors.PID, watch, join func(victim *actors.PID)) {
 	t.Helper()
 	for range 30 {
-		_, pid := startDiary(t, sys)
+		_, pid := startRecorder(t, sys)
 		members = append(members, pid)
 	}
 	each := func(f func(*actors.Context)) {
@@ -246,20 +245,20 @@ func TestUnlinkUnderStress(t *testing.T) {
 	}
 }
 
-// A dead process that is still in its callback cuts no link and answers no call whose other end has yet to hear of the
+// A dead process that is still in its callback cuts no link and answers no call whose other end has yet to learn of the
 // death.
 func TestADeadProcessSendsNothingUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	_, watch, join := crowd(t, sys)
 	alive := len(sys.Processes())
 	for range *attacks {
-		diary, pid := startDiary(t, sys)
+		history, pid := startRecorder(t, sys)
 		keeper := &keepingCalls{}
 		victim, err := sys.Start(t.Context(), keeper)
 		require.NoError(t, err)
 		watch(victim)
 		join(victim)
-		_, err = pid.Call(t.Context(), func(c *actors.Context) { diary.note(linked{victim}); c.Link(victim) })
+		_, err = pid.Call(t.Context(), func(c *actors.Context) { history.note(linked{victim}); c.Link(victim) })
 		require.NoError(t, err)
 		pending := victim.SendRequest("x")
 		n := rng.IntN(4)
@@ -279,8 +278,8 @@ func TestADeadProcessSendsNothingUnderStress(t *testing.T) {
 		require.Nil(t, v)
 		calm(t, sys, alive+1)
 		settle2(t, pid)
-		require.Empty(t, checkDiary(diary.diary, true, finalWorld()))
-		require.Len(t, diary.diary, 2)
+		require.Empty(t, checkHistory(history.history, true, finalWorld()))
+		require.Len(t, history.history, 2)
 		pid.Kill()
 		calm(t, sys, alive)
 	}
@@ -302,18 +301,18 @@ func (k *keepingCalls) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-// Whatever one process does to another arrives in order (messages, casts, signals, replies, the news of its death),
+// Whatever one process does to another arrives in order (messages, casts, signals, replies, the notification of its death),
 // whatever cuts it short.
 func TestSignalOrderUnderStress(t *testing.T) {
 	long.Only(t)
 	sys, rng := newSystem(t), seeded()
 	for range *attacks / 2 {
-		diary, pid := startDiary(t, sys)
+		history, pid := startRecorder(t, sys)
 		victim, err := sys.Start(t.Context(), struct{ *actortest.Probe }{actortest.NewProbe()})
 		require.NoError(t, err)
 		_, err = pid.Call(t.Context(), func(c *actors.Context) {
-			diary.note(monitored{c.Monitor(victim)})
-			diary.note(linked{victim})
+			history.note(monitored{c.Monitor(victim)})
+			history.note(linked{victim})
 			c.Link(victim)
 		})
 		require.NoError(t, err)
@@ -344,7 +343,7 @@ func TestSignalOrderUnderStress(t *testing.T) {
 		settle2(t, pid)
 		w := finalWorld()
 		w.confirmed = func(*actors.PID) int { return confirmed }
-		require.Empty(t, checkDiary(diary.diary, true, w))
+		require.Empty(t, checkHistory(history.history, true, w))
 		pid.Kill()
 		calm(t, sys, 0)
 	}
@@ -393,16 +392,16 @@ func TestNameRegistrationUnderStress(t *testing.T) {
 				losses = append(losses, err)
 			}
 		}
-		byDown, err := sys.Start(t.Context(), &hearer{on: heard})
+		byDown, err := sys.Start(t.Context(), &listener{on: heard})
 		require.NoError(t, err)
 		_, err = byDown.Call(t.Context(), victim)
 		require.NoError(t, err)
-		byExit := &linkingHearer{hearer{on: heard}}
+		byExit := &linkingListener{listener{on: heard}}
 		byExitPID, err := sys.Start(t.Context(), byExit)
 		require.NoError(t, err)
 		_, err = byExitPID.Call(t.Context(), victim)
 		require.NoError(t, err)
-		lateHearer, err := sys.Start(t.Context(), &hearer{on: heard})
+		lateListener, err := sys.Start(t.Context(), &listener{on: heard})
 		require.NoError(t, err)
 		attack(rng,
 			victim.Kill,
@@ -418,7 +417,7 @@ func TestNameRegistrationUnderStress(t *testing.T) {
 				}
 				heard()
 			},
-			func() { _, err := lateHearer.Call(t.Context(), victim); assert.NoError(t, err) },
+			func() { _, err := lateListener.Call(t.Context(), victim); assert.NoError(t, err) },
 		)
 		actortest.Eventually(t, func() bool { mu.Lock(); defer mu.Unlock(); return len(winners)+len(losses) == 6 })
 		require.Len(t, winners, 1)
@@ -440,12 +439,12 @@ func waitForDeath(c *actors.Context) error {
 	return nil
 }
 
-// linkingHearer is a hearer that links instead of monitoring.
-type linkingHearer struct{ hearer }
+// linkingListener is a hearer that links instead of monitoring.
+type linkingListener struct{ listener }
 
-func (*linkingHearer) Init(c *actors.Context) error { c.TrapExits(); return nil }
+func (*linkingListener) Init(c *actors.Context) error { c.TrapExits(); return nil }
 
-func (h *linkingHearer) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (l *linkingListener) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	c.Link(msg.(*actors.PID))
 	from.Reply(nil)
 	return nil
@@ -519,7 +518,7 @@ func TestLateRepliesUnderStress(t *testing.T) {
 	require.Equal(t, [3]int{}, pid.Relations())
 }
 
-// A process that calls or stops itself gets an error at once, whatever its state.
+// A process that calls or stops itself gets an error at once, regardless of its state.
 func TestSelfCallsUnderStress(t *testing.T) {
 	sys, rng := newSystem(t), seeded()
 	for range *attacks {

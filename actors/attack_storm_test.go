@@ -47,23 +47,23 @@ type storm struct {
 	t         *testing.T
 	sys       *actors.System
 	slots     [stormSlots]atomic.Pointer[actors.PID]
-	survivors []*stormer
+	survivors []*stressProcess
 	life      int64 // how many processes are still to be started
 	left      atomic.Int64
 
 	mu        sync.Mutex
-	all       []*stormer
+	all       []*stressProcess
 	confirmed map[[2]*actors.PID]int // by sender and receiver: numbered messages certainly sent
-	kept      []keptCall
+	kept      []heldCall
 }
 
-// keptCall is a call that will be answered, perhaps too late, with its request.
-type keptCall struct {
+// heldCall is a call that will be answered, perhaps too late, with its request.
+type heldCall struct {
 	from actors.From
 	msg  any
 }
 
-func (s *storm) enter(p *stormer) {
+func (s *storm) enter(p *stressProcess) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.all = append(s.all, p)
@@ -72,7 +72,7 @@ func (s *storm) enter(p *stormer) {
 func (s *storm) keep(from actors.From, msg any) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.kept = append(s.kept, keptCall{from, msg})
+	s.kept = append(s.kept, heldCall{from, msg})
 }
 
 func (s *storm) answerOne(rng *rand.Rand) {
@@ -88,7 +88,7 @@ func (s *storm) answerOne(rng *rand.Rand) {
 func (s *storm) rage(seed uint64) {
 	s.left.Store(s.life)
 	for i := range stormSurvivor {
-		p := &stormer{storm: s, seed: seed<<32 + uint64(i), survivor: true}
+		p := &stressProcess{storm: s, seed: seed<<32 + uint64(i), survivor: true}
 		_, err := s.sys.Start(s.t.Context(), p)
 		require.NoError(s.t, err)
 		s.survivors = append(s.survivors, p)
@@ -135,7 +135,7 @@ func (s *storm) survives(pid *actors.PID) bool {
 func (s *storm) repopulate(rng *rand.Rand) {
 	for s.left.Load() > 0 {
 		if i := rng.IntN(stormSlots); !s.slots[i].Load().Alive() {
-			p := &stormer{storm: s, seed: rng.Uint64(), slot: i}
+			p := &stressProcess{storm: s, seed: rng.Uint64(), slot: i}
 			_, err := s.sys.Start(context.Background(), p, actors.WithName(fmt.Sprint("slot ", i)))
 			p.checkStart(err)
 		}
@@ -207,12 +207,12 @@ func (s *storm) check() {
 	downs, dead := 0, 0
 	for _, p := range s.all {
 		w.confirmed = func(from *actors.PID) int { return s.confirmed[[2]*actors.PID{from, p.pid}] }
-		diary := p.diary
+		history := p.history
 		if !p.survivor {
-			diary = slices.DeleteFunc(slices.Clone(diary), linkBusiness)
+			history = slices.DeleteFunc(slices.Clone(history), linkBusiness)
 		}
-		assert.Empty(s.t, checkDiary(diary, p.survivor, w), "diary of %v, which died of %v", p.pid, p.pid.Reason())
-		for _, entry := range p.diary {
+		assert.Empty(s.t, checkHistory(history, p.survivor, w), "diary of %v, which died of %v", p.pid, p.pid.Reason())
+		for _, entry := range p.history {
 			if _, ok := entry.(actors.Down); ok {
 				downs++
 			}
@@ -227,7 +227,7 @@ func (s *storm) check() {
 }
 
 // open returns how many requests and timers a survivor still has open once it has handled what was sent before.
-func (s *storm) open(p *stormer) int {
+func (s *storm) open(p *stressProcess) int {
 	n, err := actors.Call[int](s.t.Context(), p.pid, settleStorm{})
 	require.NoError(s.t, err)
 	return n
@@ -250,25 +250,25 @@ type (
 	settleStorm struct{}
 )
 
-// stormer is a process of the storm. Its fields belong to its callbacks until it is dead or the storm is over.
-type stormer struct {
+// stressProcess is a process of the storm. Its fields belong to its callbacks until it is dead or the storm is over.
+type stressProcess struct {
 	actors.Base
 	storm    *storm
 	seed     uint64
 	slot     int
 	survivor bool
 
-	pid   *actors.PID
-	rng   *rand.Rand
-	diary []any
-	refs  []actors.Ref
-	sent  map[*actors.PID]int
-	next  int // tag of a request or number of a timer
-	open  int // requests and timers without an outcome
+	pid     *actors.PID
+	rng     *rand.Rand
+	history []any
+	refs    []actors.Ref
+	sent    map[*actors.PID]int
+	next    int // tag of a request or number of a timer
+	open    int // requests and timers without an outcome
 }
 
-func (p *stormer) note(entry any) {
-	p.diary = append(p.diary, entry)
+func (p *stressProcess) note(entry any) {
+	p.history = append(p.history, entry)
 	switch entry.(type) {
 	case requested, armed:
 		p.open++
@@ -278,7 +278,7 @@ func (p *stormer) note(entry any) {
 }
 
 // checkStart checks how a start by p ended.
-func (p *stormer) checkStart(err error) {
+func (p *stressProcess) checkStart(err error) {
 	var taken *actors.AlreadyStartedError
 	if errors.As(err, &taken) {
 		assert.NotNil(p.storm.t, taken.PID)
@@ -288,7 +288,7 @@ func (p *stormer) checkStart(err error) {
 	}
 }
 
-func (p *stormer) Init(c *actors.Context) error {
+func (p *stressProcess) Init(c *actors.Context) error {
 	p.pid, p.rng, p.sent = c.Self(), rand.New(rand.NewPCG(p.seed, 0)), map[*actors.PID]int{}
 	p.storm.enter(p)
 	if p.survivor {
@@ -306,7 +306,7 @@ func (p *stormer) Init(c *actors.Context) error {
 	return nil
 }
 
-func (p *stormer) HandleCall(_ *actors.Context, from actors.From, msg any) error {
+func (p *stressProcess) HandleCall(_ *actors.Context, from actors.From, msg any) error {
 	if _, ok := msg.(settleStorm); ok {
 		from.Reply(p.open)
 		return nil
@@ -327,7 +327,7 @@ func (p *stormer) HandleCall(_ *actors.Context, from actors.From, msg any) error
 	return nil
 }
 
-func (p *stormer) HandleInfo(c *actors.Context, msg any) error {
+func (p *stressProcess) HandleInfo(c *actors.Context, msg any) error {
 	switch msg.(type) {
 	case step:
 		for range 1 + p.rng.IntN(4) {
@@ -347,7 +347,7 @@ func (p *stormer) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-func (p *stormer) Terminate(c *actors.Context, _ error) {
+func (p *stressProcess) Terminate(c *actors.Context, _ error) {
 	if p.rng.IntN(4) == 0 {
 		_ = p.end(c)
 	}
@@ -357,19 +357,19 @@ func (p *stormer) Terminate(c *actors.Context, _ error) {
 type helped struct{}
 
 // peer picks any process, dead or alive.
-func (p *stormer) peer() *actors.PID { return p.storm.slots[p.rng.IntN(stormSlots)].Load() }
+func (p *stressProcess) peer() *actors.PID { return p.storm.slots[p.rng.IntN(stormSlots)].Load() }
 
 // act performs a random operation, which may or may not be safe for survivors.
-func (p *stormer) act(c *actors.Context) error {
+func (p *stressProcess) act(c *actors.Context) error {
 	peer := p.peer()
 	if peer == nil || peer == p.pid {
 		return nil
 	}
-	deeds := 9
+	actions := 9
 	if !p.survivor {
-		deeds = 14
+		actions = 14
 	}
-	switch p.rng.IntN(deeds) {
+	switch p.rng.IntN(actions) {
 	case 0:
 		p.note(linked{peer})
 		c.Link(peer)
@@ -406,7 +406,7 @@ func (p *stormer) act(c *actors.Context) error {
 
 // sendNumbered sends a message (to a survivor, perhaps a signal) and records it if it was certainly sent before the
 // sender's death.
-func (p *stormer) sendNumbered(c *actors.Context, to *actors.PID) {
+func (p *stressProcess) sendNumbered(c *actors.Context, to *actors.PID) {
 	p.sent[to]++
 	n := numbered{p.pid, p.sent[to]}
 	if p.storm.survives(to) && p.rng.IntN(2) == 0 {
@@ -421,7 +421,7 @@ func (p *stormer) sendNumbered(c *actors.Context, to *actors.PID) {
 	}
 }
 
-func (p *stormer) timer(c *actors.Context) {
+func (p *stressProcess) timer(c *actors.Context) {
 	p.next++
 	n := p.next
 	p.note(armed{n})
@@ -435,7 +435,7 @@ func (p *stormer) timer(c *actors.Context) {
 }
 
 // dare performs an operation that may kill the process.
-func (p *stormer) dare(c *actors.Context, peer *actors.PID) error {
+func (p *stressProcess) dare(c *actors.Context, peer *actors.PID) error {
 	switch p.rng.IntN(6) {
 	case 0:
 		reasons := []error{nil, actors.Normal, errBoom, actors.Shutdown, actors.Killed}
@@ -450,7 +450,7 @@ func (p *stormer) dare(c *actors.Context, peer *actors.PID) error {
 	case 2:
 		if p.storm.left.Load() > 0 {
 			slot := p.rng.IntN(stormSlots)
-			child := &stormer{storm: p.storm, seed: p.rng.Uint64(), slot: slot}
+			child := &stressProcess{storm: p.storm, seed: p.rng.Uint64(), slot: slot}
 			start := c.Start
 			if p.rng.IntN(2) == 0 {
 				start = c.StartLink
@@ -481,7 +481,7 @@ func (p *stormer) dare(c *actors.Context, peer *actors.PID) error {
 }
 
 // end ends the process in one way or another.
-func (p *stormer) end(c *actors.Context) error {
+func (p *stressProcess) end(c *actors.Context) error {
 	switch p.rng.IntN(6) {
 	case 0:
 		panic(errBoom)

@@ -93,14 +93,14 @@ func (b *Bus[T]) Hear(f func(T)) (cancel func()) {
 	if b == nil {
 		return func() {}
 	}
-	s := &hearer[T]{f}
+	s := &listener[T]{f}
 	b.add(s)
 	return func() { b.remove(s) }
 }
 
-type hearer[T any] struct{ hear func(T) }
+type listener[T any] struct{ callback func(T) }
 
-func (h *hearer[T]) deliver(event T) { h.hear(event) }
+func (l *listener[T]) deliver(event T) { l.callback(event) }
 
 // forward is a process that gets the events as messages.
 type forward[T any] struct {
@@ -138,7 +138,7 @@ func (f *forward[T]) deliver(event T) {
 	returned := false
 	defer func() {
 		if !returned {
-			f.pid.post(ours, helperCrash{crash(recover())})
+			f.pid.post(ours, helperCrash{panicReason(recover())})
 		}
 	}()
 	if msg := f.wrap(event); msg != nil {
@@ -147,4 +147,4 @@ func (f *forward[T]) deliver(event T) {
 	returned = true
 }
 
-func (f *forward[T]) down(*PID, error) { f.bus.remove(f) }
+func (f *forward[T]) handleDown(*PID, error) { f.bus.remove(f) }

@@ -37,15 +37,15 @@ func (k *call) settle(v any, err error) bool {
 	case k.request.respond != nil:
 		(*k.request.respond)(v, err)
 	case k.request.pending != nil:
-		k.request.pending.arrive()
+		k.request.pending.handleOutcome()
 	default:
 		k.from.post(ours, k.request)
 	}
 	return true
 }
 
-// down makes the callee's death the outcome.
-func (k *call) down(_ *PID, reason error) {
+// handleDown makes the callee's death the outcome.
+func (k *call) handleDown(_ *PID, reason error) {
 	if reason == Normal {
 		reason = &UnansweredError{k.callee}
 	}
@@ -148,7 +148,7 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 		to.post(as, m)
 	} else {
 		callerDied = from.Done()
-		if !from.fenced(to, as, m) {
+		if !from.sendIfAlive(to, as, m) {
 			to.unwatch(&k.at)
 			return nil, &WaitError{"call", to, from.reason}
 		}
@@ -156,9 +156,9 @@ func (k *call) exchange(ctx context.Context, as kind, m any) (any, error) {
 	v, err := k.await(ctx, callerDied)
 	if to.sys.resumer != nil {
 		if from != nil {
-			to.sys.resumed(from.id)
+			to.sys.endWait(from.id)
 		} else {
-			to.sys.resumed(waiterOf(ctx))
+			to.sys.endWait(waiterOf(ctx))
 		}
 	}
 	return v, err
@@ -199,7 +199,7 @@ func (p *PID) watch(n *node[watcher], w watcher) bool {
 	return true
 }
 
-// unwatch undoes watch. It returns false if the watcher has already been told of p's death.
+// unwatch undoes watch. It returns false if the watcher has already been notified of p's death.
 func (p *PID) unwatch(n *node[watcher]) bool {
 	if p == nil {
 		return false
@@ -225,8 +225,8 @@ type finalReply struct {
 // process ends. If the process is killed or dies of an exit signal, the caller gets that reason. If ReplyLast is called several times, the answers
 // are sent in order.
 func (c *Context) ReplyLast(from From, v any) {
-	l := c.forLater()
-	l.replies = append(l.replies, finalReply{from, v})
+	w := c.forLater()
+	w.replies = append(w.replies, finalReply{from, v})
 }
 
 // replyLast sends the answers queued by ReplyLast. If the process has been killed, the callers get its exit reason instead.
@@ -242,7 +242,7 @@ func (p *PID) replyLast() {
 // request is a call that its owner does not wait for: the outcome arrives as a message, or in a Pending.
 type request struct {
 	call
-	atOwner node[owned]
+	atOwner node[resource]
 	pending *Pending // if nil, tag and timer are used
 	// respond is for a request from Proto.Actor, and is called with locks held. It is a pointer so that [Pending] stays comparable.
 	respond *func(value any, err error)
@@ -373,7 +373,7 @@ func (k *Pending) Wait(ctx context.Context) (any, error) {
 	case <-k.done:
 	case <-ctx.Done():
 	}
-	k.PID().sys.resumed(waiterOf(ctx))
+	k.PID().sys.endWait(waiterOf(ctx))
 	// An outcome that arrived at the same moment wins.
 	if v, done, err := k.Check(); done {
 		return v, err
@@ -406,11 +406,11 @@ func (k *Pending) abandon() {
 	k.giveUp(&WaitError{"call", k.PID(), k.request.from.reason})
 }
 
-// arrive is called when there is an outcome, possibly with the called process locked.
-func (k *Pending) arrive() {
+// handleOutcome is called when there is an outcome, possibly with the called process locked.
+func (k *Pending) handleOutcome() {
 	close(k.done)
 	if c := k.collection.Load(); c != nil {
-		c.hear(k)
+		c.handleOutcome(k)
 	}
 }
 
@@ -452,7 +452,7 @@ func (c *Collection) Add(k *Pending, label any) error {
 		return ErrInCollection
 	}
 	if _, done, _ := k.Check(); done {
-		c.hear(k) // the outcome may have arrived before k was added
+		c.handleOutcome(k) // the outcome may have arrived before k was added
 	}
 	return nil
 }
@@ -495,7 +495,7 @@ func (c *Collection) Wait(ctx context.Context) (Outcome, error) {
 		case <-c.wake:
 		case <-ctx.Done():
 		}
-		c.sys.resumed(waiterOf(ctx))
+		c.sys.endWait(waiterOf(ctx))
 	}
 }
 
@@ -532,8 +532,8 @@ func (c *Collection) take() (o Outcome, ok, left bool) {
 	return Outcome{Label: k.label, Request: k, Value: k.request.value, Err: k.request.err}, true, left
 }
 
-// hear is called when k has its outcome, possibly twice, and possibly with the called process locked.
-func (c *Collection) hear(k *Pending) {
+// handleOutcome is called when k has its outcome, possibly twice, and possibly with the called process locked.
+func (c *Collection) handleOutcome(k *Pending) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.pending.remove(&k.place) {

@@ -13,7 +13,7 @@ import (
 type Context struct {
 	self    *PID
 	log     *slog.Logger
-	later   *later // created on first use
+	later   *deferredWork // created on first use
 	started bool
 }
 
@@ -38,21 +38,21 @@ func (c *Context) Log() *slog.Logger {
 // work in a callback. The context also identifies the process: a call made with it, or with a context derived from it,
 // is a call by this process, and is refused if it goes to the process itself. For goroutines that outlive the callback,
 // use Go and the context that it passes.
-func (c *Context) Ctx() context.Context { return identity{c.self.lifetime(), c.self} }
+func (c *Context) Ctx() context.Context { return callerContext{c.self.lifetime(), c.self} }
 
-// identity is the context of a process, from which callerOf finds the process.
-type identity struct {
+// callerContext is the context of a process, from which callerOf finds the process.
+type callerContext struct {
 	context.Context
 	p *PID
 }
 
 type identityKey struct{}
 
-func (i identity) Value(key any) any {
+func (c callerContext) Value(key any) any {
 	if key == (identityKey{}) {
-		return i.p
+		return c.p
 	}
-	return i.Context.Value(key)
+	return c.Context.Value(key)
 }
 
 // callerOf returns the process that ctx comes from, or nil.
@@ -62,13 +62,13 @@ func callerOf(ctx context.Context) *PID {
 }
 
 // Send sends msg to pid's HandleInfo.
-func (c *Context) Send(pid *PID, msg any) { c.self.fenced(pid, plain, msg) }
+func (c *Context) Send(pid *PID, msg any) { c.self.sendIfAlive(pid, plain, msg) }
 
 // Cast sends msg to pid's HandleCast.
-func (c *Context) Cast(pid *PID, msg any) { c.self.fenced(pid, casted, msg) }
+func (c *Context) Cast(pid *PID, msg any) { c.self.sendIfAlive(pid, casted, msg) }
 
-// fenced sends a message if p is alive. The check and the send are atomic.
-func (p *PID) fenced(to *PID, k kind, msg any) bool {
+// sendIfAlive sends a message if p is alive. The check and the send are atomic.
+func (p *PID) sendIfAlive(to *PID, k kind, msg any) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.Alive() {
@@ -116,7 +116,7 @@ func (p *PID) launch(ctx context.Context, fn func(ctx context.Context) any) bool
 		return false
 	}
 	p.helpers++
-	p.assist(ctx, fn)
+	p.runHelper(ctx, fn)
 	return true
 }
 
@@ -124,14 +124,14 @@ func (p *PID) help(ctx context.Context, fn func(ctx context.Context) any) {
 	returned := false
 	defer func() {
 		if !returned {
-			p.post(ours, helperCrash{crash(recover())})
+			p.post(ours, helperCrash{panicReason(recover())})
 		}
 		p.mu.Lock()
 		p.helpers--
 		outlived := !p.Alive()
 		p.mu.Unlock()
 		if outlived {
-			p.sys.linger(-1)
+			p.sys.addLingering(-1)
 		}
 	}()
 	if v := fn(ctx); v != nil {
@@ -149,7 +149,7 @@ type timer struct {
 	msg     any
 	over    atomic.Bool // handled or stopped
 	stopper Stopper     // guarded by p.mu until set
-	at      node[owned]
+	at      node[resource]
 }
 
 // SendAfter sends msg to this process's HandleInfo after d.
@@ -193,11 +193,11 @@ func (t *timer) fire() {
 // abandon is called when the process dies.
 func (t *timer) abandon() { t.stopper.Stop() }
 
-// later holds the work that callbacks have deferred. It is created on first use, because most processes never need it. It belongs to the goroutine that
+// deferredWork holds the work that callbacks have deferred. It is created on first use, because most processes never need it. It belongs to the goroutine that
 // runs the callbacks.
-type later struct {
+type deferredWork struct {
 	continued []any        // from Continue
-	idle      idle         // from SetIdleTimeout
+	idle      idleState    // from SetIdleTimeout
 	replies   []finalReply // from ReplyLast
 
 	// inHand means that the deferred message msg is being handled.
@@ -206,9 +206,9 @@ type later struct {
 }
 
 // forLater returns c.later, which it creates if necessary.
-func (c *Context) forLater() *later {
+func (c *Context) forLater() *deferredWork {
 	if c.later == nil {
-		c.later = &later{}
+		c.later = &deferredWork{}
 	}
 	return c.later
 }
@@ -216,24 +216,24 @@ func (c *Context) forLater() *later {
 // Continue queues msg before everything in the mailbox: HandleInfo gets it right after the current callback has
 // returned nil. Messages from several Continue calls are handled in order.
 func (c *Context) Continue(msg any) {
-	l := c.forLater()
-	l.continued = append(l.continued, msg)
+	w := c.forLater()
+	w.continued = append(w.continued, msg)
 }
 
 // next removes the next message to handle before the mailbox.
-func (l *later) next() (msg any, ok bool) {
+func (w *deferredWork) next() (msg any, ok bool) {
 	switch {
-	case len(l.continued) > 0:
-		msg = l.continued[0]
-		if l.continued = l.continued[1:]; len(l.continued) == 0 {
-			l.continued = nil
+	case len(w.continued) > 0:
+		msg = w.continued[0]
+		if w.continued = w.continued[1:]; len(w.continued) == 0 {
+			w.continued = nil
 		}
-	case l.idle.set && l.idle.d <= 0:
-		msg = l.idle.msg
+	case w.idle.set && w.idle.d <= 0:
+		msg = w.idle.msg
 	default:
 		return nil, false
 	}
-	l.idle.cancel()
+	w.idle.cancel()
 	return msg, true
 }
 
@@ -241,16 +241,16 @@ func (l *later) next() (msg any, ok bool) {
 func (p *PID) handleLater() error {
 	c := &p.context
 	for p.Alive() {
-		l := c.later
-		msg, ok := l.next()
+		w := c.later
+		msg, ok := w.next()
 		if !ok {
 			break
 		}
-		l.inHand, l.msg = true, msg
+		w.inHand, w.msg = true, msg
 		if err := p.impl.HandleInfo(c, msg); err != nil {
 			return err
 		}
-		l.inHand, l.msg = false, nil
+		w.inHand, w.msg = false, nil
 	}
 	return nil
 }
@@ -262,8 +262,8 @@ func (c *Context) interrupt() {
 	}
 }
 
-// idle is the state of an idle timeout; see [Context.SetIdleTimeout].
-type idle struct {
+// idleState is the state of an idle timeout; see [Context.SetIdleTimeout].
+type idleState struct {
 	set   bool
 	d     time.Duration
 	msg   any
@@ -275,21 +275,21 @@ type idle struct {
 // With d <= 0, msg is handled before the mailbox, as with Continue, unless a message given to Continue comes first and cancels the timeout. A second
 // call replaces the first. [GetStatus], [Inspect] and [Replace] do not cancel the timeout.
 func (c *Context) SetIdleTimeout(d time.Duration, msg any) {
-	l := c.forLater()
-	l.idle.cancel()
-	l.idle = idle{set: true, d: d, msg: msg}
+	w := c.forLater()
+	w.idle.cancel()
+	w.idle = idleState{set: true, d: d, msg: msg}
 }
 
 // cancel is called before each callback.
-func (i *idle) cancel() {
+func (i *idleState) cancel() {
 	if i.set {
 		i.timer.Stop()
-		*i = idle{}
+		*i = idleState{}
 	}
 }
 
 // arm is called when the process becomes idle.
-func (i *idle) arm(c *Context) {
+func (i *idleState) arm(c *Context) {
 	if i.set && i.timer == (Timer{}) {
 		i.timer = c.SendAfter(i.d, i.msg)
 	}

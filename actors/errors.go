@@ -144,12 +144,12 @@ func (r *ShutdownReason) Unwrap() error { return r.Detail }
 // IsNormal reports whether reason means an orderly exit: [Normal], [Shutdown] or [ShutdownWith], wrapped or not. Any other reason is logged as a
 // crash and makes a supervisor restart a transient child.
 //
-// A panic is never orderly, whatever its value. Nor is the error of a failed call, request or start, even if errors.Is finds Shutdown or Normal
+// A panic is never orderly, regardless of its value. Nor is the error of a failed call, request or start, even if errors.Is finds Shutdown or Normal
 // in it: that was another process's exit. To stop in an orderly way because of such an error, return ShutdownWith(err).
-func IsNormal(reason error) bool { return reason == nil || orderly(reason) }
+func IsNormal(reason error) bool { return reason == nil || isOrderly(reason) }
 
-// orderly is errors.Is for Normal and Shutdown, except that it doesn't look inside failures.
-func orderly(err error) bool {
+// isOrderly is errors.Is for Normal and Shutdown, except that it doesn't look inside failures.
+func isOrderly(err error) bool {
 	if err == Normal || err == Shutdown {
 		return true
 	}
@@ -160,9 +160,9 @@ func orderly(err error) bool {
 	case *PanicError, *UnansweredError, *WaitError, peerError:
 		return false
 	case interface{ Unwrap() error }:
-		return orderly(e.Unwrap())
+		return isOrderly(e.Unwrap())
 	case interface{ Unwrap() []error }:
-		return slices.ContainsFunc(e.Unwrap(), orderly)
+		return slices.ContainsFunc(e.Unwrap(), isOrderly)
 	}
 	return false
 }
@@ -175,7 +175,7 @@ func (e peerError) Unwrap() error { return e.reason }
 
 // asFailure prepares an error for handing it to another process. If that process returns the error, it must count as crashed.
 func asFailure(err error) error {
-	if orderly(err) {
+	if isOrderly(err) {
 		return peerError{err}
 	}
 	return err
@@ -226,9 +226,9 @@ func (e *PanicError) Stack() string {
 	}
 }
 
-// crash turns the result of recover into an exit reason. Call it directly in the deferred function. If nothing was
+// panicReason turns the result of recover into an exit reason. Call it directly in the deferred function. If nothing was
 // recovered, the goroutine is ending by runtime.Goexit.
-func crash(recovered any) error {
+func panicReason(recovered any) error {
 	if recovered == nil {
 		return ErrGoexit
 	}
@@ -303,8 +303,8 @@ func (p *PID) report(reason error, inHand *item) {
 
 // lastMessage returns the message being handled, as the callback got it, and the call if it was one.
 func (p *PID) lastMessage(inHand *item) (msg any, asked *call) {
-	if l := p.context.later; l != nil && l.inHand {
-		return l.msg, nil
+	if w := p.context.later; w != nil && w.inHand {
+		return w.msg, nil
 	}
 	if inHand == nil {
 		return nil, nil
@@ -314,7 +314,7 @@ func (p *PID) lastMessage(inHand *item) (msg any, asked *call) {
 		if inHand.kind == called {
 			return m.msg, m
 		}
-	case informing:
+	case infoConverter:
 		if inHand.kind == ours {
 			return m.info(), nil
 		}

@@ -17,7 +17,7 @@ func (p *PID) exit(reason error) {
 	marked := p.markDead(reason)
 	p.mu.Unlock()
 	if marked {
-		bury(p)
+		finishExits(p)
 	}
 }
 
@@ -39,23 +39,23 @@ func (p *PID) markDead(reason error) bool {
 				n++
 			}
 			if n > 0 {
-				p.sys.linger(n)
+				p.sys.addLingering(n)
 			}
 			return true
 		}
 	}
 }
 
-// bury runs the remaining steps of exit for p, and for every process that dies with it.
-func bury(p *PID) {
+// finishExits runs the remaining steps of exit for p, and for every process that dies with it.
+func finishExits(p *PID) {
 	for last := p; p != nil; {
-		last = p.rest(last)
+		last = p.finishExit(last)
 		p, p.nextDead = p.nextDead, nil
 	}
 }
 
-// rest runs the remaining steps of exit for p alone. Processes that die as a result are appended to the list that ends at last. It returns the new end.
-func (p *PID) rest(last *PID) *PID {
+// finishExit runs the remaining steps of exit for p alone. Processes that die as a result are appended to the list that ends at last. It returns the new end.
+func (p *PID) finishExit(last *PID) *PID {
 	p.sys.freeName(p)
 
 	p.mu.Lock()
@@ -71,12 +71,12 @@ func (p *PID) rest(last *PID) *PID {
 	}
 
 	if b := p.sys.bridge.Load(); b != nil && !unstarted {
-		b.died(p)
+		b.handleDied(p)
 	}
 
 	// Nothing is added to these lists any more, but others may still remove their entries.
 	for w, ok := next(p, &p.watchers); ok; w, ok = next(p, &p.watchers) {
-		w.down(p, p.reason)
+		w.handleDown(p, p.reason)
 	}
 	// Processes that p started are told first: a supervisor that restarts p then finds them dead and their names free.
 	// Those that trap exits are only told to end.
@@ -127,17 +127,17 @@ func signal(from, to *PID, reason error) {
 		// A process without a parent treats it like Stop.
 		to.post(ours, &stopOrder{reason})
 	default:
-		died = to.hear(from, reason)
+		died = to.handleExitSignal(from, reason)
 	}
 	unlockPair(from, to)
 	if died {
-		bury(to)
+		finishExits(to)
 	}
 }
 
-// hear handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the caller must call finishExits. Killed is an
+// handleExitSignal handles an exit signal that can be trapped. Called with p.mu held; if it returns true, p has died of it and the caller must call finishExits. Killed is an
 // ordinary reason here: linked processes receive it when a process is killed.
-func (p *PID) hear(from *PID, reason error) bool {
+func (p *PID) handleExitSignal(from *PID, reason error) bool {
 	switch {
 	case p.state.Load()&trapping != 0:
 		p.post(ours, &exitSignal{from: from, reason: reason})
@@ -219,7 +219,7 @@ func (k *link) cut(p *PID, silently bool) bool {
 	if !peer.links.remove(k.node(peer)) || silently || !peer.Alive() {
 		return false
 	}
-	return peer.hear(p, p.reason)
+	return peer.handleExitSignal(p, p.reason)
 }
 
 // connect links two processes. Both must be locked, alive and not linked yet.
@@ -243,8 +243,8 @@ func linkBetween(a, b *PID) *link {
 	return nil
 }
 
-// linkedTo reports whether p has its end of a link to pid. It can outlive pid for a moment.
-func (p *PID) linkedTo(pid *PID) bool {
+// isLinkedTo reports whether p has its end of a link to pid. It can outlive pid for a moment.
+func (p *PID) isLinkedTo(pid *PID) bool {
 	for n := p.links.first; n != nil; n = n.next {
 		if n.item.peer(p) == pid {
 			return true
@@ -266,15 +266,15 @@ func (c *Context) Link(pid *PID) {
 	case !p.Alive():
 	case !pid.Alive():
 		// If they are linked already, the signal with the true reason is on its way.
-		if !p.linkedTo(pid) {
-			died = p.hear(pid, NoProcess)
+		if !p.isLinkedTo(pid) {
+			died = p.handleExitSignal(pid, NoProcess)
 		}
 	case linkBetween(p, pid) == nil:
 		connect(p, pid)
 	}
 	unlockPair(p, pid)
 	if died {
-		bury(p)
+		finishExits(p)
 	}
 }
 
@@ -306,7 +306,7 @@ type monitor struct {
 	dropped       bool   // set by Demonitor; only the owner's callbacks read it
 	unwatch       func() // set if the target is an actor of Proto.Actor
 	atTarget      node[watcher]
-	atOwner       node[owned]
+	atOwner       node[resource]
 }
 
 // Monitor asks for a Down message when pid dies. If it is already dead, a Down with NoProcess arrives at once. Every
@@ -349,7 +349,7 @@ func (c *Context) Demonitor(ref Ref) {
 	m.owner.mu.Unlock()
 }
 
-func (m *monitor) down(_ *PID, reason error) {
+func (m *monitor) handleDown(_ *PID, reason error) {
 	m.owner.mu.Lock()
 	m.owner.owned.remove(&m.atOwner)
 	m.owner.mu.Unlock()

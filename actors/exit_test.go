@@ -34,7 +34,7 @@ func TestReasons(t *testing.T) {
 type callbacks struct {
 	actors.Base
 	call, cast, info, terminate func() error
-	told                        chan error // the reason passed to Terminate
+	stopReason                  chan error // the reason passed to Terminate
 }
 
 func run(f func() error) error {
@@ -48,7 +48,7 @@ func (p *callbacks) HandleCall(*actors.Context, actors.From, any) error { return
 func (p *callbacks) HandleCast(*actors.Context, any) error              { return run(p.cast) }
 func (p *callbacks) HandleInfo(*actors.Context, any) error              { return run(p.info) }
 func (p *callbacks) Terminate(_ *actors.Context, reason error) {
-	p.told <- reason
+	p.stopReason <- reason
 	_ = run(p.terminate)
 }
 
@@ -59,10 +59,10 @@ func TestWaysForACallbackToExit(t *testing.T) {
 		do    func() error
 		check func(*testing.T, error)
 	}{
-		"error":  {func() error { return errBoom }, is(errBoom)},
-		"normal": {func() error { return actors.Normal }, is(actors.Normal)},
+		"error":  {func() error { return errBoom }, expect(errBoom)},
+		"normal": {func() error { return actors.Normal }, expect(actors.Normal)},
 		"panic":  {func() error { panic(errBoom) }, isPanicIn("exit_test.go")},
-		"goexit": {func() error { runtime.Goexit(); return nil }, is(actors.ErrGoexit)},
+		"goexit": {func() error { runtime.Goexit(); return nil }, expect(actors.ErrGoexit)},
 	}
 	triggers := map[string]func(*callbacks, func() error) func(*actors.PID){
 		"call": func(p *callbacks, f func() error) func(*actors.PID) {
@@ -83,7 +83,7 @@ func TestWaysForACallbackToExit(t *testing.T) {
 			t.Run(where+"/"+how, func(t *testing.T) {
 				sys := newSystem(t)
 				probe, watcher := start(t, sys, true)
-				p := &callbacks{told: make(chan error, 1)}
+				p := &callbacks{stopReason: make(chan error, 1)}
 				fire := trigger(p, end.do)
 				pid, err := sys.Start(t.Context(), p, actors.WithName("x"))
 				require.NoError(t, err)
@@ -92,7 +92,7 @@ func TestWaysForACallbackToExit(t *testing.T) {
 				fire(pid)
 				actortest.AwaitDeath(t, pid)
 				end.check(t, pid.Reason())
-				end.check(t, <-p.told)
+				end.check(t, <-p.stopReason)
 				probe.Expect(t,
 					actors.Down{Ref: ref, PID: pid, Reason: pid.Reason()},
 					actors.Exit{PID: pid, Reason: pid.Reason()})
@@ -143,13 +143,13 @@ func TestStopThatFails(t *testing.T) {
 // drainer keeps running after it was told to stop, until it gets a message.
 type drainer struct {
 	actors.Base
-	told     chan error
-	stopping error
+	stopReason chan error
+	stopping   error
 }
 
 func (d *drainer) HandleStop(_ *actors.Context, reason error) error {
 	d.stopping = reason
-	d.told <- reason
+	d.stopReason <- reason
 	return nil
 }
 
@@ -164,7 +164,7 @@ func TestDrainer(t *testing.T) {
 	sys := newSystem(t)
 	for _, name := range []string{"stop", "parent"} {
 		t.Run(name, func(t *testing.T) {
-			d := &drainer{told: make(chan error, 1)}
+			d := &drainer{stopReason: make(chan error, 1)}
 			_, parent := start(t, sys, true)
 			var pid *actors.PID
 			actortest.Do(t, parent, func(c *actors.Context) (err error) {
@@ -177,7 +177,7 @@ func TestDrainer(t *testing.T) {
 			if name == "stop" {
 				go func() { _ = pid.Stop(context.Background(), errBoom) }()
 			}
-			require.Equal(t, errBoom, <-d.told)
+			require.Equal(t, errBoom, <-d.stopReason)
 			v, err := pid.Call(t.Context(), "are you there")
 			require.NoError(t, err)
 			require.Equal(t, "still here", v)
@@ -305,20 +305,20 @@ func TestParentsDeath(t *testing.T) {
 	child.Expect(t, actortest.Terminated{Reason: actors.Killed})
 }
 
-// hearer monitors the processes it is given and runs a callback when one dies.
-type hearer struct {
+// listener monitors the processes it is given and runs a callback when one dies.
+type listener struct {
 	actors.Base
 	on func()
 }
 
-func (h *hearer) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (l *listener) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	c.Monitor(msg.(*actors.PID))
 	from.Reply(nil)
 	return nil
 }
 
-func (h *hearer) HandleInfo(*actors.Context, any) error {
-	h.on()
+func (l *listener) HandleInfo(*actors.Context, any) error {
+	l.on()
 	return nil
 }
 

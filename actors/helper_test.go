@@ -45,7 +45,7 @@ func TestACrashInAHelperGoroutine(t *testing.T) {
 		check func(*testing.T, error)
 	}{
 		"panic":  {func(context.Context) any { panic(errBoom) }, isPanicIn("helper_test.go")},
-		"goexit": {func(context.Context) any { runtime.Goexit(); return nil }, is(actors.ErrGoexit)},
+		"goexit": {func(context.Context) any { runtime.Goexit(); return nil }, expect(actors.ErrGoexit)},
 	} {
 		t.Run(name, func(t *testing.T) {
 			sys := newSystem(t)

@@ -93,13 +93,13 @@ func TestInbox(t *testing.T) {
 	require.Empty(t, b.take(nil))
 }
 
-// onDown runs a function at the very moment when the process's watchers are told of its death.
+// onDown runs a function at the very moment when the process's watchers are notified of its death.
 type onDown struct {
 	at node[watcher]
 	do func()
 }
 
-func (w *onDown) down(*PID, error) { w.do() }
+func (w *onDown) handleDown(*PID, error) { w.do() }
 
 // watchDown adds f behind the existing watchers of p.
 func watchDown(p *PID, f func()) {
@@ -140,7 +140,7 @@ func TestExitOrder(t *testing.T) {
 func TestLinkToADyingProcess(t *testing.T) {
 	s := NewSystem(Options{})
 	heard := make(chan any, 2)
-	p, err := s.Start(t.Context(), &hearing{heard: heard})
+	p, err := s.Start(t.Context(), &exitForwarder{heard: heard})
 	require.NoError(t, err)
 	victim, err := s.Start(t.Context(), linking{})
 	require.NoError(t, err)
@@ -153,19 +153,19 @@ func TestLinkToADyingProcess(t *testing.T) {
 	require.Empty(t, heard)
 }
 
-// hearing traps exits and forwards the messages that it receives.
-type hearing struct {
+// exitForwarder traps exits and forwards the messages that it receives.
+type exitForwarder struct {
 	Base
 	heard chan any
 }
 
-func (*hearing) Init(c *Context) error {
+func (*exitForwarder) Init(c *Context) error {
 	c.TrapExits()
 	return nil
 }
 
-func (h *hearing) HandleInfo(_ *Context, msg any) error {
-	h.heard <- msg
+func (f *exitForwarder) HandleInfo(_ *Context, msg any) error {
+	f.heard <- msg
 	return nil
 }
 
@@ -183,7 +183,7 @@ func (linking) HandleCall(c *Context, from From, msg any) error {
 	return nil
 }
 
-// A reply given after the first watcher has heard of the death does not count, even if the caller has not heard yet.
+// A reply given after the first watcher has learned of the death does not count, even if the caller has not heard yet.
 func TestADeadProcessCannotReply(t *testing.T) {
 	s := NewSystem(Options{})
 	p, err := s.Start(t.Context(), linking{})
@@ -205,7 +205,7 @@ func TestADeadProcessCannotReply(t *testing.T) {
 func TestTablesDoNotGrow(t *testing.T) {
 	s := NewSystem(Options{})
 	acting := func() *PID {
-		p, err := s.Start(t.Context(), acting{})
+		p, err := s.Start(t.Context(), funcRunner{})
 		require.NoError(t, err)
 		return p
 	}
@@ -266,10 +266,10 @@ type failing struct{ Base }
 
 func (failing) Init(*Context) error { return ErrIgnore }
 
-// acting runs the functions it is called with, and does not answer other calls.
-type acting struct{ Base }
+// funcRunner runs the functions it is called with, and does not answer other calls.
+type funcRunner struct{ Base }
 
-func (acting) HandleCall(c *Context, from From, msg any) error {
+func (funcRunner) HandleCall(c *Context, from From, msg any) error {
 	if f, ok := msg.(func(*Context)); ok {
 		f(c)
 		from.Reply(nil)

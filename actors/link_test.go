@@ -135,19 +135,19 @@ func TestLongChainOfLinks(t *testing.T) {
 	actortest.Eventually(t, func() bool { return len(sys.Processes()) == 0 })
 }
 
-// heir starts its own successor as often as it is told to, and ends.
-type heir struct {
+// respawner starts its own successor as often as it is told to, and ends.
+type respawner struct {
 	actors.Base
 	left int
 	last chan *actors.PID
 }
 
-func (h *heir) HandleInfo(c *actors.Context, msg any) error {
-	if h.left == 0 {
-		h.last <- c.Self()
+func (r *respawner) HandleInfo(c *actors.Context, msg any) error {
+	if r.left == 0 {
+		r.last <- c.Self()
 		return nil
 	}
-	pid, err := c.StartLink(&heir{left: h.left - 1, last: h.last})
+	pid, err := c.StartLink(&respawner{left: r.left - 1, last: r.last})
 	if err != nil {
 		return err
 	}
@@ -158,14 +158,14 @@ func (h *heir) HandleInfo(c *actors.Context, msg any) error {
 // Dead ancestors are forgotten: a process that is replaced by its own child again and again does not grow.
 func TestAncestorsAreForgotten(t *testing.T) {
 	sys := newSystem(t)
-	h := &heir{left: 3, last: make(chan *actors.PID, 1)}
+	r := &respawner{left: 3, last: make(chan *actors.PID, 1)}
 	ancestor := func() weak.Pointer[actors.PID] {
-		first, err := sys.Start(t.Context(), h)
+		first, err := sys.Start(t.Context(), r)
 		require.NoError(t, err)
 		first.Send("go on")
 		return weak.Make(first)
 	}()
-	last := <-h.last
+	last := <-r.last
 	actortest.Eventually(t, func() bool {
 		runtime.GC()
 		return ancestor.Value() == nil

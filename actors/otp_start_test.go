@@ -132,7 +132,7 @@ func TestOTP_otp_7669_AFailedStartFreesItsName(t *testing.T) {
 }
 
 // In OTP a process can enter gen_server's loop by itself (enter_loop), and then works like one started by gen_server
-// and hears of its parent's end. In Go, whatever a process wants to do first goes into Init, so this case tests an Init
+// and learns of its parent's end. In Go, whatever a process wants to do first goes into Init, so this case tests an Init
 // that does things, with and without a name and a limit. TestOTP_otp_5854_AStartUnderATakenNameFails covers entering under a name that the process
 // does not hold.
 func TestOTP_spec_init(t *testing.T) {
@@ -208,13 +208,13 @@ func registeredParent(t *testing.T, opts ...actors.StartOption) {
 		},
 	} {
 		s := newServer()
-		told := make(chan error, 1)
+		stopReason := make(chan error, 1)
 		s.onInit = func(c *actors.Context) error { c.TrapExits(); return nil }
-		s.onTerminate = func(_ *actors.Context, reason error) { told <- reason }
+		s.onTerminate = func(_ *actors.Context, reason error) { stopReason <- reason }
 		pid, _, err := starts[2].start(t, parent, s, actors.WithName("my_server"))
 		require.NoError(t, err)
 		stop(pid)
-		require.Same(t, errStopped, <-told)
+		require.Same(t, errStopped, <-stopReason)
 		requireReason(t, pid, errStopped)
 	}
 }

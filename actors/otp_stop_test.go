@@ -134,16 +134,16 @@ func TestOTP_undef_in_terminate(t *testing.T) {
 			} {
 				sys := newSystem(t)
 				probe, watcher := start(t, sys, true)
-				p := &callbacks{told: make(chan error, 1), info: first, terminate: f.do}
+				p := &callbacks{stopReason: make(chan error, 1), info: first, terminate: f.do}
 				pid, err := sys.Start(t.Context(), p, actors.WithName("x"))
 				require.NoError(t, err)
 				ref := monitor(t, watcher, pid)
 				link(t, watcher, pid)
 				pid.Send("x")
 				actortest.AwaitDeath(t, pid)
-				told := <-p.told
+				stopReason := <-p.stopReason
 				if name == "returns" {
-					require.Equal(t, told, pid.Reason())
+					require.Equal(t, stopReason, pid.Reason())
 				} else {
 					require.ErrorIs(t, pid.Reason(), f.want)
 					require.NotErrorIs(t, pid.Reason(), actors.Shutdown)
@@ -173,7 +173,7 @@ func TestOTP_crash(t *testing.T) {
 		"stop_shutdown_reason": {do: stopSelf(detailed), check: same(detailed)},
 		"exit_shutdown":        {do: func(*actors.Context, actors.From) error { return actors.Shutdown }, check: same(actors.Shutdown)},
 		"stop_shutdown":        {do: stopSelf(actors.Shutdown), check: same(actors.Shutdown)},
-		"normal":               {do: func(*actors.Context, actors.From) error { return actors.Normal }, check: is(actors.Normal)},
+		"normal":               {do: func(*actors.Context, actors.From) error { return actors.Normal }, check: expect(actors.Normal)},
 		"crash": {
 			do:    func(*actors.Context, actors.From) error { return errBoom },
 			check: same(errBoom),

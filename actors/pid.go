@@ -24,7 +24,7 @@ type PID struct {
 	inbox  inbox
 	place  node[*PID] // in System.processes
 	// foreign is the same value as impl if the process wraps an actor. Unlike impl, it may be read by any goroutine.
-	foreign *foreign
+	foreign *actorProcess
 
 	// impl and context belong to the goroutine that runs the callbacks. If none is running, the goroutine that completes the process's exit clears them.
 	impl    Process
@@ -34,16 +34,16 @@ type PID struct {
 	state atomic.Uint32
 
 	// mu is taken first by exit. The process's own sends take it too, so each of them either completes before anybody
-	// can hear of the death, or does nothing. To lock two PIDs, lock the lower id first.
+	// can learn of the death, or does nothing. To lock two PIDs, lock the lower id first.
 	mu       sync.Mutex
 	reason   error
 	watchers list[watcher] // monitors, and calls waiting for an answer
 	links    list[*link]
-	owned    list[owned] // released at death: its own monitors, requests, timers
-	starter  chan error  // until the start has succeeded or failed
-	helpers  int         // running goroutines started by Go
-	life     *life       // created on first use
-	nextDead *PID        // links processes that die in one exit
+	owned    list[resource]  // released at death: its own monitors, requests, timers
+	starter  chan error      // until the start has succeeded or failed
+	helpers  int             // running goroutines started by Go
+	life     *processContext // created on first use
+	nextDead *PID            // links processes that die in one exit
 }
 
 const (
@@ -54,17 +54,17 @@ const (
 	halting                      // Proto.Actor's Stop was received; it takes priority over queued messages
 )
 
-// life is the process's context.
-type life struct {
+// processContext is the process's context.
+type processContext struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 }
 
-// watcher is told when the process that it watches dies. down is called without locks held.
-type watcher interface{ down(p *PID, reason error) }
+// watcher is told when the process that it watches dies. handleDown is called without locks held.
+type watcher interface{ handleDown(p *PID, reason error) }
 
-// owned is something to release when its process dies. abandon is called without locks held.
-type owned interface{ abandon() }
+// resource is something to release when its process dies. abandon is called without locks held.
+type resource interface{ abandon() }
 
 // Name returns the registered name, or "".
 func (p *PID) Name() string {
@@ -160,7 +160,7 @@ func (p *PID) lifetime() context.Context {
 	defer p.mu.Unlock()
 	if p.life == nil {
 		ctx, cancel := context.WithCancelCause(context.Background())
-		p.life = &life{ctx: ctx, cancel: cancel}
+		p.life = &processContext{ctx: ctx, cancel: cancel}
 		if !p.Alive() {
 			cancel(p.reason)
 		}

@@ -15,7 +15,7 @@ import (
 // and exit.
 
 // ActorSystem returns [Options].ActorSystem. If there was none, the first call makes one, which takes a few milliseconds and 3 MB.
-func (s *System) ActorSystem() *actor.ActorSystem { return s.bridged().actors }
+func (s *System) ActorSystem() *actor.ActorSystem { return s.ensureBridge().actors }
 
 // Actor returns the address of this incarnation in the system's [System.ActorSystem], even after its death; nil for a nil PID. See the
 // package documentation for what can be sent to it.
@@ -23,7 +23,7 @@ func (p *PID) Actor() *actor.PID {
 	if p == nil {
 		return nil
 	}
-	b := p.sys.bridged()
+	b := p.sys.ensureBridge()
 	b.expose(p)
 	return b.actors.NewLocalPID(b.idOf(p))
 }
@@ -45,7 +45,7 @@ func Publish[T any](s *System, event T) {
 type bridge struct {
 	sys    *System
 	actors *actor.ActorSystem
-	shared *shared
+	shared *sharedState
 	// id sets the addresses of this system's processes apart from those of other systems.
 	id string
 	// Answers and events wait in different queues, so that a subscriber may wait for an answer. Answers that don't fit become dead
@@ -53,10 +53,10 @@ type bridge struct {
 	answers, events outbox
 
 	// mu is taken before the lock of a process.
-	mu    sync.Mutex
-	doors map[*PID]*door
-	// names maps each name to its doors. An old incarnation may still have its door when the next one starts.
-	names map[string][]*door
+	mu       sync.Mutex
+	adapters map[*PID]*adapter
+	// names maps each name to its adapters. An old incarnation may still have its adapter when the next one starts.
+	names map[string][]*adapter
 }
 
 // maxQueued bounds an outbox.
@@ -67,18 +67,18 @@ func newBridge(s *System, actors *actor.ActorSystem) *bridge {
 	return &bridge{
 		sys: s, actors: actors, shared: shared, id: shared.nextID(),
 		answers: outbox{log: s.log, overflow: "answers_dropped"}, events: outbox{log: s.log, overflow: "events_dropped"},
-		doors: map[*PID]*door{}, names: map[string][]*door{},
+		adapters: map[*PID]*adapter{}, names: map[string][]*adapter{},
 	}
 }
 
-// bridged returns the system's bridge, which it makes on first use.
-func (s *System) bridged() *bridge {
+// ensureBridge returns the system's bridge, which it makes on first use.
+func (s *System) ensureBridge() *bridge {
 	s.bridging.Do(func() {
 		if s.bridge.Load() != nil {
 			return
 		}
 		b := newBridge(s, actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger {
-			return slog.New(discreet{s.log.Handler()})
+			return slog.New(redactingHandler{s.log.Handler()})
 		})))
 		s.bridge.Store(b)
 		for _, p := range s.Processes() {
@@ -88,10 +88,10 @@ func (s *System) bridged() *bridge {
 	return s.bridge.Load()
 }
 
-// discreet keeps the content of messages out of Proto.Actor's log, because it may be secret.
-type discreet struct{ slog.Handler }
+// redactingHandler keeps the content of messages out of Proto.Actor's log, because it may be secret.
+type redactingHandler struct{ slog.Handler }
 
-func (h discreet) Handle(ctx context.Context, record slog.Record) error {
+func (h redactingHandler) Handle(ctx context.Context, record slog.Record) error {
 	if record.Message != "[DeadLetter]" {
 		return h.Handler.Handle(ctx, record)
 	}
@@ -114,39 +114,39 @@ func (p *PID) announce() bool {
 
 func (b *bridge) idOf(p *PID) string { return p.kind + b.id + "." + strconv.FormatUint(p.id, 10) }
 
-// expose returns the door of a process, which it registers on first use. It is nil if the process is dead, or its name is taken.
-func (b *bridge) expose(p *PID) *door {
+// expose returns the adapter of a process, which it registers on first use. It is nil if the process is dead, or its name is taken.
+func (b *bridge) expose(p *PID) *adapter {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if d := b.doors[p]; d != nil {
-		return d
+	if a := b.adapters[p]; a != nil {
+		return a
 	}
-	registry, d := b.actors.ProcessRegistry, &door{bridge: b, process: p}
-	if !p.watch(&d.at, d) {
+	registry, a := b.actors.ProcessRegistry, &adapter{bridge: b, process: p}
+	if !p.watch(&a.at, a) {
 		b.shared.record(b.idOf(p), p.Reason())
 		return nil
 	}
 	if p.name != "" {
 		if _, free := registry.Add(alias{b, p.name}, b.sys.prefix+p.name); !free && b.names[p.name] == nil {
-			p.unwatch(&d.at)
+			p.unwatch(&a.at)
 			return nil
 		}
-		b.names[p.name] = append(b.names[p.name], d)
+		b.names[p.name] = append(b.names[p.name], a)
 	}
-	registry.Add(d, b.idOf(p))
-	b.doors[p] = d
-	return d
+	registry.Add(a, b.idOf(p))
+	b.adapters[p] = a
+	return a
 }
 
 // withdraw undoes expose, and reports whether there was anything to undo. The exit reason is recorded before any watcher can ask for it.
-func (b *bridge) withdraw(d *door, reason error) bool {
+func (b *bridge) withdraw(a *adapter, reason error) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	p, registry := d.process, b.actors.ProcessRegistry
-	if b.doors[p] != d {
+	p, registry := a.process, b.actors.ProcessRegistry
+	if b.adapters[p] != a {
 		return false
 	}
-	delete(b.doors, p)
+	delete(b.adapters, p)
 	b.shared.record(b.idOf(p), reason)
 	registry.Remove(b.actors.NewLocalPID(b.idOf(p)))
 	if p.name == "" {
@@ -155,7 +155,7 @@ func (b *bridge) withdraw(d *door, reason error) bool {
 	if taken := new(AlreadyStartedError); !errors.As(reason, &taken) || taken.Name != p.name { // skip a process that failed to get the name
 		b.shared.record(b.sys.prefix+p.name, reason)
 	}
-	b.names[p.name] = slices.DeleteFunc(b.names[p.name], func(other *door) bool { return other == d })
+	b.names[p.name] = slices.DeleteFunc(b.names[p.name], func(other *adapter) bool { return other == a })
 	if len(b.names[p.name]) == 0 {
 		delete(b.names, p.name)
 		registry.Remove(b.actors.NewLocalPID(b.sys.prefix + p.name))
@@ -170,8 +170,8 @@ func (b *bridge) deadLetter(to *actor.PID, msg any) {
 	b.events.add(func() { b.actors.DeadLetter.SendUserMessage(to, msg) })
 }
 
-// died is called for each exit.
-func (b *bridge) died(p *PID) {
+// handleDied is called for each exit.
+func (b *bridge) handleDied(p *PID) {
 	b.sys.mu.Lock()
 	closing := b.sys.closed
 	b.sys.mu.Unlock()
@@ -230,7 +230,7 @@ func (o *outbox) run() {
 	returned := false
 	defer func() {
 		if !returned {
-			o.log.Warn("subscriber_crashed", slog.String("part", "process"), slog.Any("err", crash(recover())))
+			o.log.Warn("subscriber_crashed", slog.String("part", "process"), slog.Any("err", panicReason(recover())))
 			go o.run()
 		}
 	}()

@@ -12,19 +12,19 @@ import (
 // *actor.PID as a request, and it answers with the result of [ExitReason]. A remote caller receives the reason as a *wrapperspb.StringValue.
 const ExitReasons = "shearpin/exits"
 
-// keptExits is how many exit reasons each ActorSystem remembers.
-const keptExits = 4096
+// maxRecentExits is how many exit reasons each ActorSystem remembers.
+const maxRecentExits = 4096
 
 // ExitReason returns why a process has exited, for use by a watcher that has received Terminated. For a registered name, it reports on the
 // last process that had the name. It returns nil if the reason is unknown: the process is alive, it is an ordinary actor, or thousands of
 // others have exited since.
 func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
-	if pid == nil || !local(system, pid) {
+	if pid == nil || !isLocal(system, pid) {
 		return nil
 	}
 	process, _ := system.ProcessRegistry.GetLocal(pid.Id)
-	if d, ok := process.(*door); ok {
-		return d.process.Reason()
+	if a, ok := process.(*adapter); ok {
+		return a.process.Reason()
 	}
 	s := sharedIn(system)
 	s.mu.Lock()
@@ -35,8 +35,8 @@ func ExitReason(system *actor.ActorSystem, pid *actor.PID) error {
 	return nil
 }
 
-// shared is the state that all systems in one ActorSystem share. It lives in the registry, so that there is no global state.
-type shared struct {
+// sharedState is the state that all systems in one ActorSystem share. It lives in the registry, so that there is no global state.
+type sharedState struct {
 	system *actor.ActorSystem
 	lastID atomic.Uint64
 
@@ -52,32 +52,32 @@ type recordedExit struct {
 	reason error
 }
 
-func sharedIn(system *actor.ActorSystem) *shared {
+func sharedIn(system *actor.ActorSystem) *sharedState {
 	process, found := system.ProcessRegistry.GetLocal(ExitReasons)
 	if !found {
-		system.ProcessRegistry.Add(&shared{system: system, places: map[string]int{}}, ExitReasons)
+		system.ProcessRegistry.Add(&sharedState{system: system, places: map[string]int{}}, ExitReasons)
 		process, _ = system.ProcessRegistry.GetLocal(ExitReasons) // another system may have been faster
 	}
-	return process.(*shared)
+	return process.(*sharedState)
 }
 
 // nextID returns an unused actor ID. The registry's own IDs have no underscore, and its method for them has different names in different versions.
-func (s *shared) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
+func (s *sharedState) nextID() string { return "$_" + strconv.FormatUint(s.lastID.Add(1), 10) }
 
-func (s *shared) record(id string, reason error) {
+func (s *sharedState) record(id string, reason error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.exits) < keptExits {
+	if len(s.exits) < maxRecentExits {
 		s.exits = append(s.exits, recordedExit{})
 	} else if oldest := s.exits[s.next].id; s.places[oldest] == s.next {
 		delete(s.places, oldest)
 	}
 	s.exits[s.next], s.places[id] = recordedExit{id, reason}, s.next
-	s.next = (s.next + 1) % keptExits
+	s.next = (s.next + 1) % maxRecentExits
 }
 
 // SendUserMessage implements actor.Process.
-func (s *shared) SendUserMessage(to *actor.PID, message any) {
+func (s *sharedState) SendUserMessage(to *actor.PID, message any) {
 	_, msg, sender := actor.UnwrapEnvelope(message)
 	if pid, ok := msg.(*actor.PID); ok && sender != nil {
 		if reason := ExitReason(s.system, pid); reason != nil {
@@ -89,5 +89,5 @@ func (s *shared) SendUserMessage(to *actor.PID, message any) {
 }
 
 // SendSystemMessage and Stop implement actor.Process. This one never ends.
-func (*shared) SendSystemMessage(*actor.PID, any) {}
-func (*shared) Stop(*actor.PID)                   {}
+func (*sharedState) SendSystemMessage(*actor.PID, any) {}
+func (*sharedState) Stop(*actor.PID)                   {}

@@ -24,21 +24,21 @@ import (
 //
 // The start fails if the program has a version of Proto.Actor whose internals differ from those of the versions that docs/actors.md names.
 func FromProps(props *actor.Props) Process {
-	f := &foreign{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
-	f.backlog.Store(1)
-	return f
+	ap := &actorProcess{props: props, started: make(chan struct{}), stopped: make(chan struct{})}
+	ap.backlog.Store(1)
+	return ap
 }
 
-// foreign is a process that wraps an actor of Proto.Actor.
-type foreign struct {
+// actorProcess is a process that wraps an actor of Proto.Actor.
+type actorProcess struct {
 	Base
 	*bridge
 	props       *actor.Props
-	door        *door
+	adapter     *adapter
 	pid, parent *actor.PID
 	target      actor.Process
 	// mailbox is nil if the props spawn something other than a plain actor, such as a router.
-	mailbox *observed
+	mailbox *actorMailbox
 	// unsupported is why the mailbox has aborted the spawn.
 	unsupported error
 	// backlog counts the messages from Proto.Actor that wait in the mailbox of the process, plus one until Init returns. While it is 0,
@@ -49,69 +49,69 @@ type foreign struct {
 	started, stopped   chan struct{}
 	starting, stopping sync.Once
 	// failure is the actor's first panic. stopReason is the reason of the first request to stop it.
-	failure, told atomic.Pointer[error]
-	failedToStart atomic.Bool
+	failure, stopReason atomic.Pointer[error]
+	failedToStart       atomic.Bool
 	// calls has a receiver for each call that waits for a response, keyed by the call's node in the watcher list.
 	calls sync.Map
 }
 
 type actorStopped struct{}
 
-func (f *foreign) Init(c *Context) error {
-	f.bridge = c.System().bridged()
-	if f.door = f.expose(c.self); f.door == nil {
+func (ap *actorProcess) Init(c *Context) error {
+	ap.bridge = c.System().ensureBridge()
+	if ap.adapter = ap.expose(c.self); ap.adapter == nil {
 		return c.self.Reason() // it was killed at once
 	}
 	c.TrapExits()
-	if err := f.spawn(); err != nil {
+	if err := ap.spawn(); err != nil {
 		return err
 	}
-	if f.mailbox == nil {
-		f.markStarted()
-		f.watch(f.pid, func(*actor.Terminated) { f.end() })
+	if ap.mailbox == nil {
+		ap.markStarted()
+		ap.watch(ap.pid, func(*actor.Terminated) { ap.end() })
 	}
 	life := c.self.lifetime()
-	if !c.self.launch(life, func(context.Context) any { return f.await(life) }) {
-		f.await(life) // it was killed meanwhile
+	if !c.self.launch(life, func(context.Context) any { return ap.await(life) }) {
+		ap.await(life) // it was killed meanwhile
 	}
 	defer c.Resumed()
 	select {
-	case <-f.started:
-	case <-f.stopped:
+	case <-ap.started:
+	case <-ap.stopped:
 	case <-life.Done():
 	}
-	if !f.failedToStart.Load() {
-		f.backlog.Add(-1)
+	if !ap.failedToStart.Load() {
+		ap.backlog.Add(-1)
 		return nil // the start has succeeded, even if the actor has exited since
 	}
 	select { // a failed start leaves nothing behind
-	case <-f.stopped:
+	case <-ap.stopped:
 	case <-life.Done():
 	}
-	return f.reason()
+	return ap.reason()
 }
 
 // spawn starts the actor with its own props, except that its mailbox is observed.
-func (f *foreign) spawn() (err error) {
-	registry, props := f.actors.ProcessRegistry, *f.props
+func (ap *actorProcess) spawn() (err error) {
+	registry, props := ap.actors.ProcessRegistry, *ap.props
 	newMailbox, err := mailboxOf(&props)
 	if err != nil {
 		return err
 	}
-	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox { return &observed{Mailbox: newMailbox(), owner: f} }))
-	id := f.shared.nextID()
-	f.parent, _ = registry.Add(parent{f}, "parent"+id)
+	props.Configure(actor.WithGuardian(nil), actor.WithMailbox(func() actor.Mailbox { return &actorMailbox{Mailbox: newMailbox(), owner: ap} }))
+	id := ap.shared.nextID()
+	ap.parent, _ = registry.Add(parent{ap}, "parent"+id)
 	defer func() {
-		if f.target == nil { // an error, or a panic in the producer or in OnInit
-			registry.Remove(f.parent)
-			registry.Remove(f.actors.NewLocalPID(id))
+		if ap.target == nil { // an error, or a panic in the producer or in OnInit
+			registry.Remove(ap.parent)
+			registry.Remove(ap.actors.NewLocalPID(id))
 		}
-		if f.unsupported != nil {
-			_, err = recover(), f.unsupported
+		if ap.unsupported != nil {
+			_, err = recover(), ap.unsupported
 		}
 	}()
-	if f.pid, err = propsSpawner()(f.actors, id, &props, spawner{actor.NewRootContext(f.actors, nil), f.parent}); err == nil {
-		f.target = f.process(f.pid)
+	if ap.pid, err = propsSpawner()(ap.actors, id, &props, spawner{actor.NewRootContext(ap.actors, nil), ap.parent}); err == nil {
+		ap.target = ap.process(ap.pid)
 	}
 	return err
 }
@@ -126,106 +126,106 @@ func propsSpawner() (spawn actor.SpawnFunc) {
 }
 
 // await returns when the actor has stopped, and stops it if the process dies first. Until then, the process lingers.
-func (f *foreign) await(life context.Context) any {
+func (ap *actorProcess) await(life context.Context) any {
 	select {
-	case <-f.stopped:
+	case <-ap.stopped:
 	case <-life.Done():
-		f.target.Stop(f.pid)
-		<-f.stopped
+		ap.target.Stop(ap.pid)
+		<-ap.stopped
 	}
-	f.calls.Range(func(call, _ any) bool {
-		f.forget(call.(*node[watcher]))
+	ap.calls.Range(func(call, _ any) bool {
+		ap.forget(call.(*node[watcher]))
 		return true
 	})
 	return actorStopped{}
 }
 
-func (f *foreign) markStarted() { f.starting.Do(func() { close(f.started) }) }
+func (ap *actorProcess) markStarted() { ap.starting.Do(func() { close(ap.started) }) }
 
 // fail records a crash, and stops the actor. After a panic, the stack still has the frames that panicked.
-func (f *foreign) fail(failure *actor.Failure) {
+func (ap *actorProcess) fail(failure *actor.Failure) {
 	reason := ErrGoexit
 	if failure.Reason != ErrGoexit {
 		reason = NewPanicError(failure.Reason)
 	}
-	if f.failure.CompareAndSwap(nil, &reason) {
-		f.shared.record(failure.Who.Id, reason) // for watchers of the actor itself
+	if ap.failure.CompareAndSwap(nil, &reason) {
+		ap.shared.record(failure.Who.Id, reason) // for watchers of the actor itself
 	}
 	select {
-	case <-f.started:
+	case <-ap.started:
 	default:
-		f.failedToStart.Store(true)
+		ap.failedToStart.Store(true)
 	}
-	if f.mailbox != nil {
-		f.mailbox.failed()
+	if ap.mailbox != nil {
+		ap.mailbox.handleCrash()
 		return
 	}
-	f.door.process.Exit(reason) // stopping a router waits for this goroutine, so leave that to the process
+	ap.adapter.process.Exit(reason) // stopping a router waits for this goroutine, so leave that to the process
 }
 
-func (f *foreign) end() {
-	f.stopping.Do(func() {
-		f.actors.ProcessRegistry.Remove(f.parent)
-		close(f.stopped)
+func (ap *actorProcess) end() {
+	ap.stopping.Do(func() {
+		ap.actors.ProcessRegistry.Remove(ap.parent)
+		close(ap.stopped)
 	})
 }
 
-func (f *foreign) reason() error {
-	if reason := cmp.Or(f.failure.Load(), f.told.Load()); reason != nil {
+func (ap *actorProcess) reason() error {
+	if reason := cmp.Or(ap.failure.Load(), ap.stopReason.Load()); reason != nil {
 		return *reason
 	}
 	return Normal
 }
 
 // send puts a message into the actor's mailbox.
-func (f *foreign) send(message any) {
+func (ap *actorProcess) send(message any) {
 	switch actor.UnwrapEnvelopeMessage(message).(type) {
 	case nil:
 		message = actor.WrapEnvelope(message) // wrap it, because a mailbox treats nil as an empty queue
 	case *actor.PoisonPill:
-		f.told.CompareAndSwap(nil, new(Shutdown))
+		ap.stopReason.CompareAndSwap(nil, new(Shutdown))
 	}
-	f.target.SendUserMessage(f.pid, message)
+	ap.target.SendUserMessage(ap.pid, message)
 }
 
 // halt stops the actor without letting it handle the messages in its mailbox.
-func (f *foreign) halt(reason error) {
-	f.told.CompareAndSwap(nil, &reason)
-	f.target.Stop(f.pid)
+func (ap *actorProcess) halt(reason error) {
+	ap.stopReason.CompareAndSwap(nil, &reason)
+	ap.target.Stop(ap.pid)
 }
 
-func (f *foreign) HandleStop(_ *Context, reason error) error {
-	f.told.CompareAndSwap(nil, &reason)
-	f.send(&actor.PoisonPill{})
+func (ap *actorProcess) HandleStop(_ *Context, reason error) error {
+	ap.stopReason.CompareAndSwap(nil, &reason)
+	ap.send(&actor.PoisonPill{})
 	return nil
 }
 
-func (f *foreign) HandleInfo(_ *Context, msg any) error {
+func (ap *actorProcess) HandleInfo(_ *Context, msg any) error {
 	switch m := msg.(type) {
 	case actorStopped:
-		return f.reason()
+		return ap.reason()
 	case Exit: // the actor knows nothing of links
 		if m.Reason != Normal {
-			f.halt(m.Reason)
+			ap.halt(m.Reason)
 		}
 	default:
-		f.send(msg)
+		ap.send(msg)
 	}
 	return nil
 }
 
-func (f *foreign) HandleCast(_ *Context, msg any) error {
-	f.send(msg)
+func (ap *actorProcess) HandleCast(_ *Context, msg any) error {
+	ap.send(msg)
 	return nil
 }
 
-func (f *foreign) HandleCall(c *Context, from From, msg any) error {
+func (ap *actorProcess) HandleCall(c *Context, from From, msg any) error {
 	call := &from.call.at
-	r := f.newReceiver(func(response any) {
-		f.calls.Delete(call)
+	r := ap.newReceiver(func(response any) {
+		ap.calls.Delete(call)
 		switch response := response.(type) {
 		case *actor.DeadLetterResponse:
-			if _, alive := f.actors.ProcessRegistry.GetLocal(f.pid.Id); alive { // if the actor is gone, the caller gets its exit reason instead
+			if _, alive := ap.actors.ProcessRegistry.GetLocal(ap.pid.Id); alive { // if the actor is gone, the caller gets its exit reason instead
 				from.Fail(actor.ErrDeadLetter)
 			}
 		case error:
@@ -234,25 +234,25 @@ func (f *foreign) HandleCall(c *Context, from From, msg any) error {
 			from.Reply(response)
 		}
 	})
-	f.calls.Store(call, r)
+	ap.calls.Store(call, r)
 	c.self.mu.Lock()
 	waits := call.in != nil
 	c.self.mu.Unlock()
 	select {
-	case <-f.stopped: // await may have closed the other receivers already
+	case <-ap.stopped: // await may have closed the other receivers already
 		waits = false
 	default:
 	}
 	if !waits {
-		f.forget(call)
+		ap.forget(call)
 	}
-	f.send(&actor.MessageEnvelope{Message: msg, Sender: r.pid})
+	ap.send(&actor.MessageEnvelope{Message: msg, Sender: r.pid})
 	return nil
 }
 
 // forget closes the receiver of a call whose caller no longer waits.
-func (f *foreign) forget(call *node[watcher]) {
-	if r, ok := f.calls.LoadAndDelete(call); ok {
+func (ap *actorProcess) forget(call *node[watcher]) {
+	if r, ok := ap.calls.LoadAndDelete(call); ok {
 		r.(*receiver).close()
 	}
 }
@@ -261,7 +261,7 @@ func (f *foreign) forget(call *node[watcher]) {
 // Proto.Actor has no exit reasons, so the reason comes from [ExitReason] if possible. Otherwise it is [NoProcess] if there was no such actor, or an
 // error that wraps [ErrActorTerminated].
 func (c *Context) MonitorActor(pid *actor.PID) Ref {
-	p, b := c.self, c.System().bridged()
+	p, b := c.self, c.System().ensureBridge()
 	m := &monitor{owner: p}
 	r := b.watch(pid, func(t *actor.Terminated) {
 		reason := ExitReason(b.actors, pid)
@@ -272,7 +272,7 @@ func (c *Context) MonitorActor(pid *actor.PID) Ref {
 		default:
 			reason = fmt.Errorf("%w: %v", ErrActorTerminated, t.Why)
 		}
-		m.down(nil, reason)
+		m.handleDown(nil, reason)
 	})
 	m.unwatch = func() {
 		if r.close() {

@@ -11,10 +11,10 @@ type actorContext interface {
 	actor.MessageInvoker
 }
 
-// observed wraps the mailbox of a supervised actor. Only the goroutine that runs the mailbox uses the fields after owner.
-type observed struct {
+// actorMailbox wraps the mailbox of a supervised actor. Only the goroutine that runs the mailbox uses the fields after owner.
+type actorMailbox struct {
 	actor.Mailbox
-	owner *foreign
+	owner *actorProcess
 
 	context actorContext
 	stash   func() []any
@@ -27,23 +27,23 @@ type observed struct {
 }
 
 // RegisterHandlers implements actor.Mailbox.
-func (m *observed) RegisterHandlers(invoker actor.MessageInvoker, dispatcher actor.Dispatcher) {
+func (m *actorMailbox) RegisterHandlers(invoker actor.MessageInvoker, dispatcher actor.Dispatcher) {
 	context, ok := invoker.(actorContext)
 	if !ok || context.Parent() != m.owner.parent { // a router uses the same props for its routees
 		m.Mailbox.RegisterHandlers(invoker, dispatcher)
 		return
 	}
 	if m.stash, m.owner.unsupported = stashOf(context); m.owner.unsupported != nil {
-		panic(m.owner.unsupported) // there is no other way out of a spawn; foreign.spawn recovers
+		panic(m.owner.unsupported) // there is no other way out of a spawn; actorProcess.spawn recovers
 	}
 	m.context, m.owner.mailbox = context, m
-	m.Mailbox.RegisterHandlers(m, guarded{dispatcher, m})
+	m.Mailbox.RegisterHandlers(m, goexitDispatcher{dispatcher, m})
 }
 
 // InvokeUserMessage implements actor.MessageInvoker.
-func (m *observed) InvokeUserMessage(message any) {
+func (m *actorMailbox) InvokeUserMessage(message any) {
 	if m.stopped {
-		m.owner.door.bounce(&letter{to: m.context.Self(), message: message})
+		m.owner.adapter.toDeadLetters(&letter{to: m.context.Self(), message: message})
 		return
 	}
 	m.inHand = message
@@ -52,7 +52,7 @@ func (m *observed) InvokeUserMessage(message any) {
 }
 
 // InvokeSystemMessage implements actor.MessageInvoker.
-func (m *observed) InvokeSystemMessage(message any) {
+func (m *actorMailbox) InvokeSystemMessage(message any) {
 	if _, watch := message.(*actor.Watch); m.abandoned && !watch {
 		return
 	}
@@ -80,14 +80,16 @@ func (m *observed) InvokeSystemMessage(message any) {
 	}
 }
 
-// EscalateFailure implements actor.MessageInvoker. Proto.Actor suspends the mailbox and tells the parent, which calls failed.
-func (m *observed) EscalateFailure(reason, message any) { m.context.EscalateFailure(reason, message) }
+// EscalateFailure implements actor.MessageInvoker. Proto.Actor suspends the mailbox and tells the parent, which calls handleCrash.
+func (m *actorMailbox) EscalateFailure(reason, message any) {
+	m.context.EscalateFailure(reason, message)
+}
 
-// failed stops an actor that has crashed.
-func (m *observed) failed() {
+// handleCrash stops an actor that has crashed.
+func (m *actorMailbox) handleCrash() {
 	self := m.context.Self()
 	if m.inHand != nil {
-		m.owner.door.bounce(&letter{to: self, message: m.inHand, delivered: true})
+		m.owner.adapter.toDeadLetters(&letter{to: self, message: m.inHand, delivered: true})
 		m.inHand = nil
 	}
 	switch children := m.context.Children(); {
@@ -105,16 +107,16 @@ func (m *observed) failed() {
 }
 
 // abandon does the rest of a stop that a crash has interrupted. Proto.Actor ignores a second Stop.
-func (m *observed) abandon() {
+func (m *actorMailbox) abandon() {
 	self, registry := m.context.Self(), m.owner.actors.ProcessRegistry
 	m.abandoned = true
 	m.context.CancelReceiveTimeout()
 	defer func() {
 		_ = recover() // the first crash is the exit reason
 		for _, watcher := range m.watchers.Values() {
-			m.owner.door.tell(watching{watcher, self})
+			m.owner.adapter.tell(watching{watcher, self})
 		}
-		m.terminated()
+		m.handleTerminated()
 	}()
 	if _, registered := registry.GetLocal(self.Id); registered { // otherwise the crash was in Stopped
 		registry.Remove(self)
@@ -122,8 +124,8 @@ func (m *observed) abandon() {
 	}
 }
 
-// terminated turns the stash and everything in the mailbox into dead letters.
-func (m *observed) terminated() {
+// handleTerminated turns the stash and everything in the mailbox into dead letters.
+func (m *actorMailbox) handleTerminated() {
 	m.stopped = true
 	for _, message := range m.stash() {
 		m.InvokeUserMessage(message)
@@ -132,13 +134,13 @@ func (m *observed) terminated() {
 	m.owner.end()
 }
 
-// guarded is a dispatcher that treats runtime.Goexit like a panic. Otherwise the mailbox would never run again.
-type guarded struct {
+// goexitDispatcher is a dispatcher that treats runtime.Goexit like a panic. Otherwise the mailbox would never run again.
+type goexitDispatcher struct {
 	actor.Dispatcher
-	mailbox *observed
+	mailbox *actorMailbox
 }
 
-func (d guarded) Schedule(run func()) {
+func (d goexitDispatcher) Schedule(run func()) {
 	d.Dispatcher.Schedule(func() {
 		returned := false
 		defer func() {
@@ -153,7 +155,7 @@ func (d guarded) Schedule(run func()) {
 }
 
 // parent is the Parent of a supervised actor. Proto.Actor reports crashes and the end of the actor to it, in the actor's goroutine.
-type parent struct{ *foreign }
+type parent struct{ *actorProcess }
 
 // SendSystemMessage implements actor.Process. It ignores Watch, because the parent outlives the actor.
 func (p parent) SendSystemMessage(_ *actor.PID, message any) {
@@ -162,7 +164,7 @@ func (p parent) SendSystemMessage(_ *actor.PID, message any) {
 		p.fail(m)
 	case *actor.Terminated:
 		if p.mailbox != nil && m.Who == p.mailbox.context.Self() {
-			p.mailbox.terminated()
+			p.mailbox.handleTerminated()
 		}
 	}
 }

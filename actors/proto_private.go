@@ -37,9 +37,9 @@ func protoVersion() string {
 	return "in " + path.Dir(path.Dir(file))
 }
 
-// private returns a function that reads a field of the struct that pointer points to. All but the last field point to further
+// privateField returns a function that reads a field of the struct that pointer points to. All but the last field point to further
 // structs. The function returns the zero T if one of those pointers, or the field itself, is nil.
-func private[T any](pointer any, fields ...string) (func() T, error) {
+func privateField[T any](pointer any, fields ...string) (func() T, error) {
 	t := reflect.TypeOf(pointer)
 	for i, name := range fields {
 		var field reflect.StructField
@@ -67,7 +67,7 @@ func private[T any](pointer any, fields ...string) (func() T, error) {
 
 // mailboxOf returns the function that makes the mailboxes for props.
 func mailboxOf(props *actor.Props) (actor.MailboxProducer, error) {
-	read, err := private[actor.MailboxProducer](props, "mailboxProducer")
+	read, err := privateField[actor.MailboxProducer](props, "mailboxProducer")
 	if err != nil {
 		return nil, err
 	}
@@ -79,7 +79,7 @@ func mailboxOf(props *actor.Props) (actor.MailboxProducer, error) {
 
 // stashOf returns a function that lists the stashed messages of an actor.
 func stashOf(context actor.Context) (func() []any, error) {
-	read, err := private[interface{ Values() []any }](context, "extras", "stash")
+	read, err := privateField[interface{ Values() []any }](context, "extras", "stash")
 	if err != nil {
 		return nil, err
 	}

@@ -10,9 +10,9 @@ import (
 
 func TestAChangedFieldOfProtoActorIsNamed(t *testing.T) {
 	props := actor.PropsFromFunc(func(actor.Context) {})
-	_, err := private[actor.MailboxProducer](props, "renamed")
+	_, err := privateField[actor.MailboxProducer](props, "renamed")
 	assert.Regexp(t, `protoactor-go[ @]v0\.0\.0-\d{14}-\w{12}: the field actor\.Props\.renamed is missing`, err)
-	_, err = private[string](props, "mailboxProducer")
+	_, err = privateField[string](props, "mailboxProducer")
 	assert.ErrorContains(t, err, "actor.Props.mailboxProducer is missing or has changed its type")
 }
 

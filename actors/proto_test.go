@@ -33,31 +33,31 @@ func inProgram(t *testing.T, test func(t *testing.T, p *program)) {
 	})
 }
 
-// notebook collects messages from any goroutine.
-type notebook struct {
+// messageLog collects messages from any goroutine.
+type messageLog struct {
 	mu  sync.Mutex
 	all []any
 }
 
-func (h *notebook) add(msg any) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.all = append(h.all, msg)
+func (l *messageLog) add(msg any) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.all = append(l.all, msg)
 }
 
 // take waits until nothing runs any more.
-func (h *notebook) take() (all []any) {
+func (l *messageLog) take() (all []any) {
 	synctest.Wait()
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	all, h.all = h.all, nil
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all, l.all = l.all, nil
 	return all
 }
 
 // echo records its messages, and answers a call with its message. A channel holds it up, and an error ends it.
 type echo struct {
 	actors.Base
-	*notebook
+	*messageLog
 }
 
 func (e echo) HandleInfo(_ *actors.Context, msg any) error {
@@ -82,16 +82,16 @@ func (e echo) HandleCall(c *actors.Context, from actors.From, msg any) error {
 
 func (e echo) Terminate(_ *actors.Context, reason error) { e.add(reason) }
 
-func (p *program) echo(opts ...actors.StartOption) (*actors.PID, *notebook) {
-	log := new(notebook)
-	pid, err := p.sys.Start(p.t.Context(), echo{notebook: log}, opts...)
+func (p *program) echo(opts ...actors.StartOption) (*actors.PID, *messageLog) {
+	log := new(messageLog)
+	pid, err := p.sys.Start(p.t.Context(), echo{messageLog: log}, opts...)
 	require.NoError(p.t, err)
 	return pid, log
 }
 
 // spawn starts an actor that runs the functions it is sent. It records other messages, and for a Terminated the exit reason.
-func (p *program) spawn() (*actor.PID, *notebook) {
-	log := new(notebook)
+func (p *program) spawn() (*actor.PID, *messageLog) {
+	log := new(messageLog)
 	return p.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 		switch msg := c.Message().(type) {
 		case func(actor.Context):
@@ -105,8 +105,8 @@ func (p *program) spawn() (*actor.PID, *notebook) {
 	})), log
 }
 
-func (p *program) events() *notebook {
-	log := new(notebook)
+func (p *program) events() *messageLog {
+	log := new(messageLog)
 	p.EventStream.Subscribe(log.add)
 	return log
 }

@@ -28,7 +28,7 @@ func (i *invoker) InvokeUserMessage(any) {
 	returned := false
 	defer func() {
 		if !returned {
-			reason = crash(recover())
+			reason = panicReason(recover())
 		}
 		if reason != nil {
 			p.end(reason, inHand)
@@ -92,7 +92,7 @@ func (p *PID) handleOurs(m any) error {
 		}
 	case *exitSignal:
 		if m.from != nil && m.from == p.parent.Load() {
-			return p.told(m.reason)
+			return p.handleStopRequest(m.reason)
 		}
 	case *timer:
 		if !m.claim() {
@@ -102,13 +102,13 @@ func (p *PID) handleOurs(m any) error {
 		if !p.unwatch(&m.at) {
 			return nil // the process has been killed, and the message is a dead letter
 		}
-		if f := p.foreign; f != nil {
-			f.send(m.message)
-			f.backlog.Add(-1)
+		if ap := p.foreign; ap != nil {
+			ap.send(m.message)
+			ap.backlog.Add(-1)
 			return nil
 		}
 	case *stopOrder:
-		return p.told(m.reason)
+		return p.handleStopRequest(m.reason)
 	case *debugRequest:
 		p.handleDebug(m)
 		return nil
@@ -120,11 +120,11 @@ func (p *PID) handleOurs(m any) error {
 		return nil
 	}
 	c.interrupt()
-	return p.impl.HandleInfo(c, m.(informing).info())
+	return p.impl.HandleInfo(c, m.(infoConverter).info())
 }
 
-// informing is an internal message that is converted before it is passed to HandleInfo.
-type informing interface{ info() any }
+// infoConverter is an internal message that is converted before it is passed to HandleInfo.
+type infoConverter interface{ info() any }
 
 func (m *monitor) info() any    { return Down{Ref: Ref{m}, PID: m.target, Reason: m.reason} }
 func (s *exitSignal) info() any { return Exit{PID: s.from, Reason: s.reason} }
@@ -140,8 +140,8 @@ func (p *PID) boot() error {
 	return nil
 }
 
-// told ends the process because its parent or Stop asked for it.
-func (p *PID) told(reason error) error {
+// handleStopRequest ends the process because its parent or Stop asked for it.
+func (p *PID) handleStopRequest(reason error) error {
 	if d, ok := p.impl.(Drainer); ok {
 		p.context.interrupt()
 		return d.HandleStop(&p.context, reason)
@@ -155,7 +155,7 @@ func (p *PID) end(reason error, inHand *item) {
 	returned := false
 	defer func() {
 		if !returned {
-			reason = crash(recover())
+			reason = panicReason(recover())
 		}
 		// The log handler may panic.
 		defer p.exit(reason)
@@ -194,7 +194,7 @@ func (p *PID) leave() {
 			p.mu.Lock()
 			p.forget()
 			p.mu.Unlock()
-			p.sys.linger(-1)
+			p.sys.addLingering(-1)
 		}
 		return
 	}

@@ -19,9 +19,9 @@ func TestReplyLast(t *testing.T) {
 		terminate func()
 		check     func(*testing.T, error)
 	}{
-		"returns": {func() {}, is(actors.Shutdown)},
-		"panics":  {func() { panic(errBoom) }, is(errBoom)},
-		"goexit":  {runtime.Goexit, is(actors.ErrGoexit)},
+		"returns": {func() {}, expect(actors.Shutdown)},
+		"panics":  {func() { panic(errBoom) }, expect(errBoom)},
+		"goexit":  {runtime.Goexit, expect(actors.ErrGoexit)},
 	}
 	for name, end := range ends {
 		t.Run(name, func(t *testing.T) {

@@ -99,7 +99,7 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 	p.parent.Store(parent)
 	p.context.self = p
 	p.queue = s.newQueue(p)
-	p.foreign, _ = impl.(*foreign)
+	p.foreign, _ = impl.(*actorProcess)
 	if err := p.tieToStarter(m); err != nil {
 		return nil, err
 	}
@@ -125,7 +125,7 @@ func (s *System) start(ctx context.Context, parent *PID, m *monitor, impl Proces
 		}
 	}
 	if s.resumer != nil {
-		s.resumed(waiterOf(ctx))
+		s.endWait(waiterOf(ctx))
 	}
 	switch {
 	case err == nil:
@@ -190,6 +190,6 @@ func (p *PID) abortStart() {
 	marked := p.starter != nil && p.markDead(Killed)
 	p.mu.Unlock()
 	if marked {
-		bury(p)
+		finishExits(p)
 	}
 }

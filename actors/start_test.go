@@ -32,17 +32,17 @@ var failures = map[string]struct {
 	init  func(*actors.Context) error
 	check func(*testing.T, error)
 }{
-	"error":    {func(*actors.Context) error { return errBoom }, is(errBoom)},
-	"ignore":   {func(*actors.Context) error { return actors.ErrIgnore }, is(actors.ErrIgnore)},
-	"normal":   {func(*actors.Context) error { return actors.Normal }, is(actors.Normal)},
+	"error":    {func(*actors.Context) error { return errBoom }, expect(errBoom)},
+	"ignore":   {func(*actors.Context) error { return actors.ErrIgnore }, expect(actors.ErrIgnore)},
+	"normal":   {func(*actors.Context) error { return actors.Normal }, expect(actors.Normal)},
 	"panic":    {func(*actors.Context) error { panic(errBoom) }, isPanicIn("start_test.go")},
-	"goexit":   {func(*actors.Context) error { runtime.Goexit(); return nil }, is(actors.ErrGoexit)},
-	"exit":     {func(c *actors.Context) error { c.Exit(c.Self(), errBoom); return nil }, is(errBoom)},
-	"kill":     {func(c *actors.Context) error { c.Exit(c.Self(), actors.Killed); return nil }, is(actors.Killed)},
-	"deadline": {func(c *actors.Context) error { <-c.Ctx().Done(); return nil }, is(actors.ErrInitTimeout)},
+	"goexit":   {func(*actors.Context) error { runtime.Goexit(); return nil }, expect(actors.ErrGoexit)},
+	"exit":     {func(c *actors.Context) error { c.Exit(c.Self(), errBoom); return nil }, expect(errBoom)},
+	"kill":     {func(c *actors.Context) error { c.Exit(c.Self(), actors.Killed); return nil }, expect(actors.Killed)},
+	"deadline": {func(c *actors.Context) error { <-c.Ctx().Done(); return nil }, expect(actors.ErrInitTimeout)},
 }
 
-func is(want error) func(*testing.T, error) {
+func expect(want error) func(*testing.T, error) {
 	return func(t *testing.T, err error) { assert.ErrorIs(t, err, want) }
 }
 

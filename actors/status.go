@@ -58,25 +58,25 @@ func (p *PID) status(msg any, reason error) Status {
 func (s *Status) format(impl Process) {
 	f, decides := impl.(StatusFormatter)
 	if !decides {
-		s.State, s.Message = logged(impl), logged(s.Message)
+		s.State, s.Message = logValueOf(impl), logValueOf(s.Message)
 		return
 	}
 	pristine := *s
 	var shown Status
-	if contained(func() { shown = f.FormatStatus(pristine) }) != nil {
+	if runRecovering(func() { shown = f.FormatStatus(pristine) }) != nil {
 		shown = Status{Err: ErrStatusHidden}
 	}
 	s.State, s.Message, s.Reason, s.Err = shown.State, shown.Message, shown.Reason, shown.Err
 }
 
-// logged returns the resolved LogValue of v, or nil if v is not a slog.LogValuer.
-func logged(v any) any {
+// logValueOf returns the resolved LogValue of v, or nil if v is not a slog.LogValuer.
+func logValueOf(v any) any {
 	l, ok := v.(slog.LogValuer)
 	if !ok {
 		return nil
 	}
 	var shown slog.Value
-	if contained(func() { shown = slog.AnyValue(l).Resolve() }) != nil {
+	if runRecovering(func() { shown = slog.AnyValue(l).Resolve() }) != nil {
 		return nil
 	}
 	return shown.Any()
@@ -101,15 +101,15 @@ func (p *PID) handleDebug(r *debugRequest) {
 	}
 }
 
-// contained runs a user's function that looks at a process. A failure in the function is returned as an error, and does not end the
+// runRecovering runs a user's function that looks at a process. A failure in the function is returned as an error, and does not end the
 // process. It needs a goroutine of its own, because nothing else stops a runtime.Goexit.
-func contained(f func()) (err error) {
+func runRecovering(f func()) (err error) {
 	done := make(chan struct{})
 	go func() {
 		returned := false
 		defer func() {
 			if !returned {
-				err = crash(recover())
+				err = panicReason(recover())
 			}
 			close(done)
 		}()
@@ -120,17 +120,17 @@ func contained(f func()) (err error) {
 	return err
 }
 
-// Inspect calls look with a process's state, the value that implements [Process]. look runs inside the process, between two callbacks, after
-// everything sent before has been handled (OTP's sys:get_state). look must not modify or keep the value, nor call the process. If look panics or
+// Inspect calls look with a process's state, the value that implements [Process]. poll runs inside the process, between two callbacks, after
+// everything sent before has been handled (OTP's sys:get_state). poll must not modify or keep the value, nor call the process. If look panics or
 // calls runtime.Goexit, Inspect returns an error and the process keeps running. Errors are a *StateTypeError if the process is not a P, *PanicError,
 // ErrGoexit, or those of PID.Call. After a *WaitError, look may still be running.
-func Inspect[P Process](ctx context.Context, pid *PID, look func(P)) error {
+func Inspect[P Process](ctx context.Context, pid *PID, poll func(P)) error {
 	_, err := debug(ctx, pid, func(p *PID) (any, error) {
 		state, ok := p.impl.(P)
 		if !ok {
 			return nil, stateTypeError[P](p)
 		}
-		return nil, contained(func() { look(state) })
+		return nil, runRecovering(func() { poll(state) })
 	})
 	return err
 }
@@ -146,7 +146,7 @@ func Replace[P Process](ctx context.Context, pid *PID, f func(P) P) error {
 			return nil, stateTypeError[P](p)
 		}
 		var next Process
-		if err := contained(func() { next = f(state) }); err != nil {
+		if err := runRecovering(func() { next = f(state) }); err != nil {
 			return nil, err
 		}
 		if v := reflect.ValueOf(next); !v.IsValid() || v.Kind() == reflect.Pointer && v.IsNil() {

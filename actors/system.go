@@ -140,7 +140,7 @@ func (s *System) Whereis(name string) *PID {
 	defer s.mu.Unlock()
 	holder := s.names[name]
 	if !holder.Alive() {
-		// Watchers are told of the death before the name is freed.
+		// Watchers are notified of the death before the name is freed.
 		return nil
 	}
 	return holder
@@ -238,8 +238,8 @@ func (s *System) unregister(p *PID) {
 	s.mu.Unlock()
 }
 
-// linger adds n, which may be negative, to the callbacks and goroutines that outlive their process.
-func (s *System) linger(n int) {
+// addLingering adds n, which may be negative, to the callbacks and goroutines that outlive their process.
+func (s *System) addLingering(n int) {
 	s.mu.Lock()
 	s.lingering += n
 	s.checkEmptied()
@@ -300,15 +300,15 @@ func (p *pool) work(fn func()) {
 		if next == nil {
 			next = make(chan func(), 1)
 		}
-		if !p.rest(next) {
+		if !p.park(next) {
 			return
 		}
 		fn = <-next
 	}
 }
 
-// rest adds a goroutine to the idle ones, unless there are enough.
-func (p *pool) rest(next chan func()) bool {
+// park adds a goroutine to the idle ones, unless there are enough.
+func (p *pool) park(next chan func()) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed || len(p.idle) >= p.limit {
@@ -365,10 +365,10 @@ type Resumer interface {
 
 // Resumed must be called by a callback that has waited on something outside this package, such as a channel, before it
 // continues. It matters only under a [Resumer]; otherwise it does nothing.
-func (c *Context) Resumed() { c.self.sys.resumed(c.self.id) }
+func (c *Context) Resumed() { c.self.sys.endWait(c.self.id) }
 
-// resumed is called after waiting for a process of s.
-func (s *System) resumed(who uint64) {
+// endWait is called after waiting for a process of s.
+func (s *System) endWait(who uint64) {
 	if s != nil && s.resumer != nil {
 		s.resumer.Resume(who)
 	}
@@ -398,8 +398,8 @@ func waiterOf(ctx context.Context) uint64 {
 	return id
 }
 
-// assist runs a function given to Go in a goroutine of its own, when its turn comes.
-func (p *PID) assist(ctx context.Context, fn func(ctx context.Context) any) {
+// runHelper runs a function given to Go in a goroutine of its own, when its turn comes.
+func (p *PID) runHelper(ctx context.Context, fn func(ctx context.Context) any) {
 	if p.sys.resumer == nil {
 		go p.help(ctx, fn)
 		return

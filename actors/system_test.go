@@ -98,10 +98,10 @@ func TestIdleProcessesHaveNoGoroutine(t *testing.T) {
 	actortest.Eventually(t, func() bool { return runtime.NumGoroutine() <= before+2*runtime.GOMAXPROCS(0) })
 }
 
-// An idle process frees the memory of its biggest burst. (In Proto.Actor's mailbox it stays for good.)
+// An idle process frees the memory of its biggest burst. (In Proto.Actor's mailbox it stays permanently.)
 func TestAnIdleProcessFreesItsMailboxAfterABurst(t *testing.T) {
 	sys := newSystem(t)
-	pid, err := sys.Start(t.Context(), &callbacks{told: make(chan error, 1)})
+	pid, err := sys.Start(t.Context(), &callbacks{stopReason: make(chan error, 1)})
 	require.NoError(t, err)
 	heap := func() uint64 {
 		runtime.GC()

@@ -47,7 +47,7 @@ import (
 //	-    #838 ping/pong became slower        measured in test/bench
 
 // E5: user messages are still handled after Stopping while children stop. Here nothing is handled after the callback
-// that ended the process, except by Terminate. Only a Drainer, which asks for it, goes on.
+// that ended the process, except by Terminate. Only a Drainer, which asks for it, continues.
 func TestTrap_E5(t *testing.T) {
 	sys := newSystem(t)
 	inTerminate, leave := make(chan struct{}), make(chan struct{})

@@ -40,9 +40,9 @@ type replicationEnv struct {
 	reached atomic.Pointer[string]
 }
 
-// addressChanged reports whether the producer's address has changed since the last connection to it. Another node with
+// hasAddressChanged reports whether the producer's address has changed since the last connection to it. Another node with
 // the same bucket may have the old one by now.
-func (e *replicationEnv) addressChanged() bool {
+func (e *replicationEnv) hasAddressChanged() bool {
 	endpoint, known := e.endpoints(e.replication.Producer)
 	reached := e.reached.Load()
 	return known && reached != nil && *reached != endpoint.Addr
@@ -58,9 +58,9 @@ const (
 	absentRetry = time.Second
 )
 
-// connecting opens the socket of a connection process. It retries by itself, so that a node that is down doesn't use up
+// connector opens the socket of a connection process. It retries by itself, so that a node that is down doesn't use up
 // the supervisor's restarts.
-type connecting struct {
+type connector struct {
 	env      *replicationEnv
 	role     string
 	attempts int
@@ -96,16 +96,16 @@ type (
 )
 
 // begin registers the process with its replicator and starts the first attempt.
-func (k *connecting) begin(c *actors.Context) {
-	c.Send(k.env.replicator.Load(), connStarted{role: k.role, pid: c.Self()})
-	k.attempt(c)
+func (cn *connector) begin(c *actors.Context) {
+	c.Send(cn.env.replicator.Load(), connStarted{role: cn.role, pid: c.Self()})
+	cn.attempt(c)
 }
 
 // attempt opens the socket in the background. The socket closes when the process ends.
-func (k *connecting) attempt(c *actors.Context) {
+func (cn *connector) attempt(c *actors.Context) {
 	process := c.Ctx()
 	c.Go(func(ctx context.Context) any {
-		conn, err := k.dial(ctx)
+		conn, err := cn.dial(ctx)
 		if err != nil {
 			return connectFailed{err: err}
 		}
@@ -114,37 +114,37 @@ func (k *connecting) attempt(c *actors.Context) {
 	})
 }
 
-func (k *connecting) dial(ctx context.Context) (net.Conn, error) {
-	replication := k.env.replication
+func (cn *connector) dial(ctx context.Context) (net.Conn, error) {
+	replication := cn.env.replication
 	node, open := replication.Consumer, kv.DCPOpen{Bucket: replication.Bucket, Name: replication.Name(), Role: kv.Consumer, ConsumerName: replication.Consumer}
-	if k.role == RoleProducer {
+	if cn.role == RoleProducer {
 		node, open = replication.Producer, kv.DCPOpen{Bucket: replication.Bucket, Name: replication.Name(), Role: kv.Producer}
 	}
-	open.RequireTraffic = k.env.requireTraffic
-	endpoint, err := endpointOf(k.env.endpoints, node, k.env.limits)
+	open.RequireTraffic = cn.env.requireTraffic
+	endpoint, err := endpointOf(cn.env.endpoints, node, cn.env.limits)
 	if err != nil {
 		return nil, err
 	}
 	if endpoint.TLS != nil || endpoint.TLSSource != nil {
 		endpoint.Dial = underTLS(endpoint.Dial)
 	}
-	if k.role == RoleConsumer {
+	if cn.role == RoleConsumer {
 		conn, granted, err := kv.NegotiateDCP(ctx, endpoint, open)
 		if err == nil {
-			k.env.snappy.atConsumer(granted.Snappy)
+			cn.env.snappy.atConsumer(granted.Snappy)
 		}
 		return conn, err
 	}
-	open.WithoutSnappy = k.env.snappy.refused()
+	open.WithoutSnappy = cn.env.snappy.hasRefused()
 	conn, granted, err := kv.NegotiateDCP(ctx, endpoint, open)
-	if err == nil && granted.Snappy && k.env.snappy.refused() { // the consumer refused Snappy while the producer was connecting
+	if err == nil && granted.Snappy && cn.env.snappy.hasRefused() { // the consumer refused Snappy while the producer was connecting
 		kv.Abort(conn)
 		open.WithoutSnappy = true
 		conn, granted, err = kv.NegotiateDCP(ctx, endpoint, open)
 	}
 	if err == nil {
-		k.env.snappy.atProducer(granted.Snappy)
-		k.env.reached.Store(&endpoint.Addr)
+		cn.env.snappy.atProducer(granted.Snappy)
+		cn.env.reached.Store(&endpoint.Addr)
 	}
 	return conn, err
 }
@@ -177,37 +177,37 @@ func endpointOf(endpoints func(string) (kv.Endpoint, bool), node string, limits 
 	return endpoint, nil
 }
 
-// failed schedules the next attempt and tells the replicator why this one failed.
-func (k *connecting) failed(c *actors.Context, err error) {
-	c.Send(k.env.replicator.Load(), connRefused{role: k.role, err: err})
+// handleFailure schedules the next attempt and tells the replicator why this one failed.
+func (cn *connector) handleFailure(c *actors.Context, err error) {
+	c.Send(cn.env.replicator.Load(), connRefused{role: cn.role, err: err})
 	longest := lastRetry
 	if kv.MayReturn(err) {
 		longest = absentRetry
 	}
-	wait := backoff(k.attempts, firstRetry, longest, k.env.jitter)
-	if k.attempts == 0 {
-		k.env.logger("connection").Info("connection_refused", "role", k.role, "err", err, "retry_in", wait)
+	wait := backoff(cn.attempts, firstRetry, longest, cn.env.jitter)
+	if cn.attempts == 0 {
+		cn.env.logger("connection").Info("connection_refused", "role", cn.role, "err", err, "retry_in", wait)
 	}
-	k.attempts++
-	k.pause, k.waiting = c.SendAfter(wait, retryConnect{}), true
+	cn.attempts++
+	cn.pause, cn.waiting = c.SendAfter(wait, retryConnect{}), true
 }
 
 // retry cuts the current backoff short, if any.
-func (k *connecting) retry(c *actors.Context, r retryConnect) {
+func (cn *connector) retry(c *actors.Context, r retryConnect) {
 	if r.hurry {
-		k.attempts = 0
-		k.pause.Stop()
+		cn.attempts = 0
+		cn.pause.Stop()
 	}
-	if k.waiting {
-		k.waiting = false
-		k.attempt(c)
+	if cn.waiting {
+		cn.waiting = false
+		cn.attempt(c)
 	}
 }
 
-// opened hands the socket to the replicator.
-func (k *connecting) opened(c *actors.Context, conn net.Conn) {
-	k.env.logger("connection").Info("connection_open", "role", k.role, "attempts", k.attempts+1)
-	c.Send(k.env.replicator.Load(), connOpened{role: k.role, pid: c.Self(), conn: conn})
+// handleOpened hands the socket to the replicator.
+func (cn *connector) handleOpened(c *actors.Context, conn net.Conn) {
+	cn.env.logger("connection").Info("connection_open", "role", cn.role, "attempts", cn.attempts+1)
+	c.Send(cn.env.replicator.Load(), connOpened{role: cn.role, pid: c.Self(), conn: conn})
 }
 
 // backoff doubles from first to last and adds up to a quarter, so that replications don't retry in lockstep.
@@ -230,30 +230,30 @@ type compression struct {
 	producerAgreed  bool
 }
 
-func (s *compression) atConsumer(agreed bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.consumerRefused = !agreed
+func (c *compression) atConsumer(agreed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.consumerRefused = !agreed
 }
 
-func (s *compression) atProducer(agreed bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.producerAgreed = agreed
+func (c *compression) atProducer(agreed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.producerAgreed = agreed
 }
 
-// refused reports whether the consumer has refused, so that the producer must not be asked.
-func (s *compression) refused() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.consumerRefused
+// hasRefused reports whether the consumer has refused, so that the producer must not be asked.
+func (c *compression) hasRefused() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.consumerRefused
 }
 
 // check compares the two ends before they are connected to each other.
-func (s *compression) check(replication Replication) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.producerAgreed && s.consumerRefused {
+func (c *compression) check(replication Replication) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.producerAgreed && c.consumerRefused {
 		return &FeatureMismatch{Feature: mcbp.FeatureSnappy, Producer: replication.Producer, Consumer: replication.Consumer}
 	}
 	return nil

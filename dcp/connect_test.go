@@ -19,11 +19,11 @@ func TestSnappyMismatchOnlyIfTheConsumerCannotDecompress(t *testing.T) {
 	replication := Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}
 	for _, consumer := range []bool{true, false} {
 		for _, producer := range []bool{true, false} {
-			var s compression
-			s.atConsumer(consumer)
-			s.atProducer(producer)
-			err := s.check(replication)
-			assert.Equal(t, !consumer, s.refused())
+			var c compression
+			c.atConsumer(consumer)
+			c.atProducer(producer)
+			err := c.check(replication)
+			assert.Equal(t, !consumer, c.hasRefused())
 			if consumer || !producer {
 				require.NoError(t, err)
 				continue
@@ -37,11 +37,11 @@ func TestSnappyMismatchOnlyIfTheConsumerCannotDecompress(t *testing.T) {
 }
 
 func TestSnappyIsRenegotiatedOnceTheConsumerSupportsIt(t *testing.T) {
-	var s compression
-	s.atConsumer(false)
-	require.True(t, s.refused())
-	s.atConsumer(true)
-	assert.False(t, s.refused())
+	var c compression
+	c.atConsumer(false)
+	require.True(t, c.hasRefused())
+	c.atConsumer(true)
+	assert.False(t, c.hasRefused())
 }
 
 // engine is a node that only does the handshake. It grants every feature, except perhaps Snappy. asked is called with
@@ -108,7 +108,7 @@ func TestAProducerIsNotAskedForSnappyThatItsConsumerHasRefused(t *testing.T) {
 			env := &replicationEnv{replication: Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}}
 			env.endpoints = func(node string) (kv.Endpoint, bool) { ep, ok := nodes[node]; return ep, ok }
 			dial := func(role string) {
-				conn, err := (&connecting{env: env, role: role}).dial(t.Context())
+				conn, err := (&connector{env: env, role: role}).dial(t.Context())
 				require.NoError(t, err)
 				t.Cleanup(func() { _ = conn.Close() })
 			}

@@ -24,7 +24,7 @@ const producerExitLimit = time.Second
 type consumerConn struct {
 	actors.Base
 	env      *replicationEnv
-	connect  connecting
+	connect  connector
 	machine  *consumerMachine
 	socket   net.Conn
 	relay    *relay.Relay
@@ -103,139 +103,139 @@ func newConsumerConn(env *replicationEnv) *consumerConn {
 	}
 }
 
-func (p *consumerConn) Init(c *actors.Context) error {
-	p.now = c.Clock().Now()
-	p.flight = newFlightRecorder(p.env.limits.withDefaults().Flight, p.now)
-	p.env.flight.Store(p.flight)
-	p.machine.changed, p.machine.ended = p.changed, p.env.meter.ended
-	p.connect = connecting{env: p.env, role: RoleConsumer}
-	p.connect.begin(c)
+func (cc *consumerConn) Init(c *actors.Context) error {
+	cc.now = c.Clock().Now()
+	cc.flight = newFlightRecorder(cc.env.limits.withDefaults().Flight, cc.now)
+	cc.env.flight.Store(cc.flight)
+	cc.machine.changed, cc.machine.ended = cc.recordTransition, cc.env.meter.recordStreamEnd
+	cc.connect = connector{env: cc.env, role: RoleConsumer}
+	cc.connect.begin(c)
 	return nil
 }
 
-func (p *consumerConn) exiting() bool { return p.crash != nil }
+func (cc *consumerConn) exiting() bool { return cc.crash != nil }
 
 // HandleCall answers nothing after a crash. The callers learn of the crash when the process exits.
-func (p *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any) error {
-	if p.exiting() {
+func (cc *consumerConn) HandleCall(c *actors.Context, from actors.From, msg any) error {
+	if cc.exiting() {
 		return nil
 	}
 	now := c.Clock().Now()
-	p.now = now
+	cc.now = now
 	switch msg := msg.(type) {
 	case *askedFrames:
-		p.decide(msg)
-		p.perform(c)
-		if !p.exiting() {
+		cc.decide(msg)
+		cc.perform(c)
+		if !cc.exiting() {
 			from.Reply(nil)
 		}
 	case changeStreams:
-		p.machine.request(p.callers.add(from), msg.changes, now)
-		p.perform(c)
+		cc.machine.request(cc.callers.add(from), msg.changes, now)
+		cc.perform(c)
 	case shutStreams:
-		p.machine.shut(p.callers.add(from), now)
-		p.perform(c)
+		cc.machine.shut(cc.callers.add(from), now)
+		cc.perform(c)
 	default:
-		return p.Base.HandleCall(c, from, msg)
+		return cc.Base.HandleCall(c, from, msg)
 	}
-	p.report(c)
+	cc.report(c)
 	return nil
 }
 
 // decide decides a batch of frames. It stops at a frame that crashes the connection.
-func (p *consumerConn) decide(batch *askedFrames) {
+func (cc *consumerConn) decide(batch *askedFrames) {
 	for i, f := range batch.frames {
-		event := p.flight.read(p.now, batch.from, f)
-		batch.verdicts[i] = p.machine.frame(batch.from, f, p.now)
+		event := cc.flight.read(cc.now, batch.from, f)
+		batch.verdicts[i] = cc.machine.handleFrame(batch.from, f, cc.now)
 		switch {
-		case p.machine.phase == phaseCrashed:
-			p.flight.decided(event, flightCrashed)
+		case cc.machine.phase == phaseCrashed:
+			cc.flight.recordVerdict(event, flightCrashed)
 			return
 		case batch.verdicts[i] == relay.Drop:
-			p.flight.decided(event, flightDropped)
+			cc.flight.recordVerdict(event, flightDropped)
 		}
 	}
 }
 
-// changed records and counts a vbucket's state change, after the change of the connection's phase that may have caused
+// recordTransition records and counts a vbucket's state change, after the change of the connection's phase that may have caused
 // it.
-func (p *consumerConn) changed(vb uint16, from, to streamState) {
-	p.enter(p.machine.phase)
-	p.flight.vbucket(p.now, vb, from, to)
-	p.env.meter.changed(p.now, vb, from, to)
+func (cc *consumerConn) recordTransition(vb uint16, from, to streamState) {
+	cc.enter(cc.machine.phase)
+	cc.flight.vbucket(cc.now, vb, from, to)
+	cc.env.meter.recordTransition(cc.now, vb, from, to)
 }
 
-func (p *consumerConn) HandleInfo(c *actors.Context, msg any) error {
-	if p.exiting() {
+func (cc *consumerConn) HandleInfo(c *actors.Context, msg any) error {
+	if cc.exiting() {
 		if msg != (exitNow{}) {
 			return nil
 		}
-		p.log.Info("connection_crashed", "role", p.crash.Role, "err", p.crash, "vbs", NamedVBuckets(p.crash))
-		return p.crash
+		cc.log.Info("connection_crashed", "role", cc.crash.Role, "err", cc.crash, "vbs", NamedVBuckets(cc.crash))
+		return cc.crash
 	}
-	p.now = c.Clock().Now()
+	cc.now = c.Clock().Now()
 	switch msg := msg.(type) {
 	case retryConnect:
-		p.connect.retry(c, msg)
+		cc.connect.retry(c, msg)
 	case connectFailed:
-		p.connect.failed(c, msg.err)
+		cc.connect.handleFailure(c, msg.err)
 	case socketOpened:
-		p.socket = msg.conn
-		p.connect.opened(c, msg.conn)
+		cc.socket = msg.conn
+		cc.connect.handleOpened(c, msg.conn)
 	case joinProducer:
-		p.join(c, msg)
+		cc.join(c, msg)
 	case machineTick:
-		p.ticking = false
-		p.machine.tick(p.now, p)
-		p.perform(c)
+		cc.ticking = false
+		cc.machine.tick(cc.now, cc)
+		cc.perform(c)
 	case relayStopped:
-		if !p.lost {
-			p.relayStopped(c, msg.err)
+		if !cc.lost {
+			cc.handleRelayStopped(c, msg.err)
 		}
 	case producerLate:
-		if reason := p.producer.Reason(); !actors.IsNormal(reason) { // an orderly reason would make this crash look planned
+		if reason := cc.producer.Reason(); !actors.IsNormal(reason) { // an orderly reason would make this crash look planned
 			msg.err = reason
 		}
-		p.crashed(RoleProducer, msg.err)
+		cc.handleCrashed(RoleProducer, msg.err)
 	default:
 		return fmt.Errorf("consumer connection: unexpected message %T", msg)
 	}
-	p.report(c)
+	cc.report(c)
 	return nil
 }
 
 // report tells the replicator about a crash. This process exits when the replicator has published the crash, because a rebalance that fails need not
 // wait until everything here is closed. Until then nothing is decided, so the relay passes no frame that needs a decision. If the replicator
 // has died, its supervisor ends this process.
-func (p *consumerConn) report(c *actors.Context) {
-	if p.exiting() {
-		c.Send(p.env.replicator.Load(), consumerCrashed{c.Self(), p.crash})
+func (cc *consumerConn) report(c *actors.Context) {
+	if cc.exiting() {
+		c.Send(cc.env.replicator.Load(), consumerCrashed{c.Self(), cc.crash})
 	}
 }
 
 // join starts the relay between the two sockets. Only then can streams be added.
-func (p *consumerConn) join(c *actors.Context, msg joinProducer) {
-	if err := p.env.snappy.check(p.env.replication); err != nil {
-		p.crashed(RoleConsumer, err)
+func (cc *consumerConn) join(c *actors.Context, msg joinProducer) {
+	if err := cc.env.snappy.check(cc.env.replication); err != nil {
+		cc.handleCrashed(RoleConsumer, err)
 		return
 	}
-	p.producer = msg.pid
+	cc.producer = msg.pid
 	asked := relay.DefaultTable(relay.Consumer)
 	asked.Set(mcbp.MagicRequest, mcbp.OpDCPControl, relay.ActionAsk)
-	p.relay = relay.New(relay.Config{
-		Consumer:      p.socket,
+	cc.relay = relay.New(relay.Config{
+		Consumer:      cc.socket,
 		Producer:      msg.conn,
 		ConsumerTable: asked,
 		Decider:       askProcess{pid: c.Self()},
-		Stall:         p.env.limits.withDefaults().Stall,
-		Confirmed:     &p.env.traffic.all.confirmed,
-		Log:           p.env.logger("relay"),
+		Stall:         cc.env.limits.withDefaults().Stall,
+		Confirmed:     &cc.env.traffic.all.confirmed,
+		Log:           cc.env.logger("relay"),
 	})
-	p.env.traffic.follow(p.relay)
-	running := p.relay
+	cc.env.traffic.follow(cc.relay)
+	running := cc.relay
 	c.Go(func(ctx context.Context) any { return relayStopped{err: running.Run(ctx)} })
-	p.machine.opened(p.now)
-	p.perform(c)
+	cc.machine.handleOpened(cc.now)
+	cc.perform(c)
 }
 
 // askProcess passes the relay's questions to the connection process.
@@ -247,73 +247,73 @@ func (a askProcess) Decide(ctx context.Context, from relay.Side, frames []mcbp.F
 }
 
 // perform carries out the machine's effects.
-func (p *consumerConn) perform(c *actors.Context) {
-	p.enter(p.machine.phase)
-	for _, e := range p.machine.take() {
+func (cc *consumerConn) perform(c *actors.Context) {
+	cc.enter(cc.machine.phase)
+	for _, e := range cc.machine.takeEffects() {
 		switch e := e.(type) {
 		case RawInject:
-			p.flight.injected(p.now, e.To, e.Frame)
-			if err := p.relay.Inject(e.To, e.Frame); err != nil && !p.lost {
-				p.relayStopped(c, err)
+			cc.flight.recordInjection(cc.now, e.To, e.Frame)
+			if err := cc.relay.Inject(e.To, e.Frame); err != nil && !cc.lost {
+				cc.handleRelayStopped(c, err)
 				return
 			}
 		case RawAnswer:
-			p.reply(e.Call, e.Errs)
+			cc.reply(e.Call, e.Errs)
 		case RawStreamEnded:
-			p.log.Info("stream_ended", "vb", e.VB, "stream_opaque", e.Opaque, "reason", e.Reason)
-			c.Send(p.env.replicator.Load(), streamEnd{vb: e.VB, reason: e.Reason})
+			cc.log.Info("stream_ended", "vb", e.VB, "stream_opaque", e.Opaque, "reason", e.Reason)
+			c.Send(cc.env.replicator.Load(), streamEnd{vb: e.VB, reason: e.Reason})
 		case RawWatch:
-			p.relay.Watch(e.VBs)
+			cc.relay.Watch(e.VBs)
 		case RawShutDone:
-			p.reply(e.Call, nil)
+			cc.reply(e.Call, nil)
 		case RawCrash:
-			p.crashed(RoleConsumer, e.Reason)
+			cc.handleCrashed(RoleConsumer, e.Reason)
 			return
 		}
 	}
-	if p.machine.awaits() && !p.ticking {
-		p.ticking = true
-		c.SendAfter(p.tickEvery(), machineTick{})
+	if cc.machine.isAwaitingAnswer() && !cc.ticking {
+		cc.ticking = true
+		c.SendAfter(cc.tickEvery(), machineTick{})
 	}
 }
 
 // enter records a change of the connection's phase. Nothing follows a crash.
-func (p *consumerConn) enter(phase connPhase) {
-	if phase != p.phase && p.phase != phaseCrashed {
-		p.flight.connection(p.now, p.phase, phase)
-		p.phase = phase
+func (cc *consumerConn) enter(phase connPhase) {
+	if phase != cc.phase && cc.phase != phaseCrashed {
+		cc.flight.connection(cc.now, cc.phase, phase)
+		cc.phase = phase
 	}
 }
 
-func (p *consumerConn) reply(id callID, errs map[uint16]error) {
-	p.callers.take(id).Reply(errs)
+func (cc *consumerConn) reply(id callID, errs map[uint16]error) {
+	cc.callers.take(id).Reply(errs)
 }
 
 // tickEvery returns the tick interval, which is short enough to notice a timeout within an eighth of its length.
-func (p *consumerConn) tickEvery() time.Duration {
-	limits := p.env.limits.withDefaults()
+func (cc *consumerConn) tickEvery() time.Duration {
+	limits := cc.env.limits.withDefaults()
 	return max(min(limits.Add, limits.Close, limits.Takeover)/8, 10*time.Millisecond)
 }
 
-func (p *consumerConn) progress(vb uint16) uint64      { return p.relay.Seen(vb) + p.relay.Controls() }
-func (p *consumerConn) unwritten(side relay.Side) bool { return p.relay.Unwritten(side) > 0 }
+func (cc *consumerConn) progress(vb uint16) uint64         { return cc.relay.Seen(vb) + cc.relay.Controls() }
+func (cc *consumerConn) hasUnwritten(side relay.Side) bool { return cc.relay.Unwritten(side) > 0 }
 
-// relayStopped finds out whose socket failed. If it was the producer's, that connection has to exit first, with the true cause: it may have died
+// handleRelayStopped finds out whose socket failed. If it was the producer's, that connection has to exit first, with the true cause: it may have died
 // by itself, which also closes the socket.
-func (p *consumerConn) relayStopped(c *actors.Context, err error) {
+func (cc *consumerConn) handleRelayStopped(c *actors.Context, err error) {
 	var failure *relay.Failure
 	cause := err
 	if errors.As(err, &failure) {
 		cause = failure.Err
 	}
 	cause = closedSocket(cause)
-	if failure == nil || failure.Side != relay.Producer || !p.producer.Alive() && actors.IsNormal(p.producer.Reason()) {
-		p.crashed(RoleConsumer, cause)
+	if failure == nil || failure.Side != relay.Producer || !cc.producer.Alive() && actors.IsNormal(cc.producer.Reason()) {
+		cc.handleCrashed(RoleConsumer, cause)
 		return
 	}
-	p.lost = true
-	p.enter(phaseCrashed)
-	c.Send(p.producer, relayFailed{err: cause, flight: p.flight.events()})
+	cc.lost = true
+	cc.enter(phaseCrashed)
+	c.Send(cc.producer, relayFailed{err: cause, flight: cc.flight.events()})
 	c.SendAfter(producerExitLimit, producerLate{err: cause})
 }
 
@@ -325,9 +325,9 @@ func closedSocket(err error) error {
 	return err
 }
 
-func (p *consumerConn) crashed(role string, err error) {
-	p.enter(phaseCrashed)
-	p.crash = &CrashError{Role: role, Err: err, Flight: p.flight.events()}
+func (cc *consumerConn) handleCrashed(role string, err error) {
+	cc.enter(phaseCrashed)
+	cc.crash = &CrashError{Role: role, Err: err, Flight: cc.flight.events()}
 }
 
 // producerConn is the process for the producer's end of a replication. It opens the socket; the relay that uses it
@@ -336,7 +336,7 @@ func (p *consumerConn) crashed(role string, err error) {
 type producerConn struct {
 	actors.Base
 	env     *replicationEnv
-	connect connecting
+	connect connector
 }
 
 // relayFailed says that the relay lost the producer's socket, and what happened before.
@@ -346,7 +346,7 @@ type relayFailed struct {
 }
 
 func (p *producerConn) Init(c *actors.Context) error {
-	p.connect = connecting{env: p.env, role: RoleProducer}
+	p.connect = connector{env: p.env, role: RoleProducer}
 	p.connect.begin(c)
 	return nil
 }
@@ -356,9 +356,9 @@ func (p *producerConn) HandleInfo(c *actors.Context, msg any) error {
 	case retryConnect:
 		p.connect.retry(c, msg)
 	case connectFailed:
-		p.connect.failed(c, msg.err)
+		p.connect.handleFailure(c, msg.err)
 	case socketOpened:
-		p.connect.opened(c, msg.conn)
+		p.connect.handleOpened(c, msg.conn)
 	case relayFailed:
 		reason := &CrashError{Role: RoleProducer, Err: msg.err, Flight: msg.flight}
 		p.env.logger("connection").Info("connection_crashed", "role", RoleProducer, "err", reason)

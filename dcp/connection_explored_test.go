@@ -37,7 +37,7 @@ func TestAnEarlyStreamEndOfACompletedTakeoverLeaksNoState(t *testing.T) {
 	s.state(1, mcbp.VBucketActive)
 	s.stateAnswer(1, mcbp.StatusSuccess)
 	s.end(3, 1, mcbp.EndOK)
-	s.unanswered(id)
+	s.requireUnanswered(id)
 	s.addAnswer(3, mcbp.StatusSuccess)
 	s.ok(id)
 	assert.Empty(t, s.m.byStream)
@@ -52,7 +52,7 @@ func TestTheReplyReportsTheStateOfAnExistingStream(t *testing.T) {
 	assert.Len(t, s.ended, 1, "whoever had asked for the stream before hears of its end")
 	s.addAnswer(2, mcbp.StatusSuccess)
 	var ended *StreamEndedError
-	s.failed(id, 1, &ended)
+	s.requireFailed(id, 1, &ended)
 	require.NoError(t, s.answers[id][2])
 	s.live(1, 3)
 	s.end(1, 3, mcbp.EndStateChanged)
@@ -71,7 +71,7 @@ func TestTheReplyReportsAStreamThatAnotherCallClosed(t *testing.T) {
 	s.ok(other)
 	s.addAnswer(2, mcbp.StatusSuccess)
 	var ended *StreamEndedError
-	s.failed(id, 1, &ended)
+	s.requireFailed(id, 1, &ended)
 	assert.Equal(t, mcbp.EndClosed, ended.Reason)
 	assert.NotContains(t, s.answers[id], uint16(2))
 
@@ -123,7 +123,7 @@ func TestHandledFramesAreParsedStrictly(t *testing.T) {
 			assert.ErrorContains(t, s.crash, hex.EncodeToString(crash.Header[:]))
 			assert.ErrorContains(t, s.crash, bad.Opcode.String())
 			assert.NotContains(t, s.crash.Error(), "text")
-			s.unanswered(id)
+			s.requireUnanswered(id)
 		})
 	}
 }
@@ -189,7 +189,7 @@ func TestHandledResponsesAreParsedStrictly(t *testing.T) {
 				assert.ErrorContains(t, s.crash, hex.EncodeToString(crash.Header[:]))
 				assert.ErrorContains(t, s.crash, bad.Opcode.String())
 				assert.NotContains(t, s.crash.Error(), "text")
-				s.unanswered(s.calls)
+				s.requireUnanswered(s.calls)
 			})
 		}
 	}

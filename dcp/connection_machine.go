@@ -77,7 +77,7 @@ var streamStateNames = [...]string{"none", "adding", "live", "closing", "takeove
 
 func (s streamState) String() string { return streamStateNames[s] }
 
-// vbucket is what the machine knows about one vbucket.
+// vbucket is the machine's view of one vbucket.
 type vbucket struct {
 	vb    uint16
 	state streamState
@@ -154,7 +154,7 @@ type streamOp struct {
 	kind opKind
 	vb   *vbucket
 	call *streamCall
-	// settled means that the call already has the result. The operation itself may go on until the engine answers.
+	// settled means that the call already has the result. The operation itself may continue until the engine answers.
 	settled bool
 
 	// Add and takeover.
@@ -192,10 +192,10 @@ func newConsumerMachine(limits Limits) *consumerMachine {
 	}
 }
 
-// take returns the RawEffects of the last event.
-func (m *consumerMachine) take() []RawEffect {
+// takeEffects returns the RawEffects of the last event.
+func (m *consumerMachine) takeEffects() []RawEffect {
 	if m.watchStale && m.phase != phaseCrashed {
-		m.emit(RawWatch{VBs: m.watched()})
+		m.emit(RawWatch{VBs: m.watchedVBuckets()})
 	}
 	m.watchStale = false
 	out := m.out
@@ -214,13 +214,13 @@ func (m *consumerMachine) crash(reason error) {
 	m.emit(RawCrash{Reason: reason})
 }
 
-// opened says that the sockets are connected to each other, and starts the calls that have been waiting.
-func (m *consumerMachine) opened(now time.Time) {
+// handleOpened says that the sockets are connected to each other, and starts the calls that have been waiting.
+func (m *consumerMachine) handleOpened(now time.Time) {
 	if m.phase != phaseConnecting {
 		return
 	}
 	m.phase = phaseOpen
-	for _, v := range m.sorted() {
+	for _, v := range m.sortedVBuckets() {
 		m.startNext(v, now)
 	}
 }
@@ -309,7 +309,7 @@ func (m *consumerMachine) send(op *streamOp, now time.Time) {
 		m.setState(op.vb, state)
 		m.emit(RawInject{To: relay.Consumer, Frame: mcbp.AddStream{VBucket: op.vb.vb, Opaque: opaque, Flags: flags}.Append(nil)})
 	case opClose:
-		if !m.opaques.room(2, now) {
+		if !m.opaques.hasRoom(2, now) {
 			m.waitingForOpaque = append(m.waitingForOpaque, op)
 			return
 		}
@@ -339,9 +339,9 @@ func closeStreamFrame(vb uint16, opaque mcbp.Opaque) mcbp.Frame {
 	return mcbp.CloseStream{VBucket: vb, Opaque: opaque}.Append(nil)
 }
 
-// frame decides what to do with a frame that the relay asks about. Frames of one socket must come in the order in which
+// handleFrame decides what to do with a frame that the relay asks about. Frames of one socket must come in the order in which
 // they were read. After a crash or a planned stop, everything is dropped.
-func (m *consumerMachine) frame(from relay.Side, f mcbp.Frame, now time.Time) relay.Verdict {
+func (m *consumerMachine) handleFrame(from relay.Side, f mcbp.Frame, now time.Time) relay.Verdict {
 	if m.phase == phaseCrashed || m.phase == phaseShut {
 		return relay.Drop
 	}
@@ -360,7 +360,7 @@ func (m *consumerMachine) frame(from relay.Side, f mcbp.Frame, now time.Time) re
 	case f.Opcode() == mcbp.OpDCPStreamEnd && !f.IsResponse() && from == relay.Producer:
 		m.streamEnd(f, now)
 	case f.Opcode() == mcbp.OpDCPControl && from == relay.Consumer:
-		verdict = m.control(f)
+		verdict = m.handleControl(f)
 	case f.Opcode() == mcbp.OpDCPSetVBucketState && !f.IsResponse() && from == relay.Producer:
 		m.stateRequest(f, now)
 	case f.Opcode() == mcbp.OpDCPSetVBucketState && f.IsResponse() && from == relay.Consumer:
@@ -373,9 +373,9 @@ func (m *consumerMachine) frame(from relay.Side, f mcbp.Frame, now time.Time) re
 	return verdict
 }
 
-// control limits the producer's NOOPs to one a second. Since version 7.6, consumers ask for ten a second, which would be most of the load on a manager
+// handleControl limits the producer's NOOPs to one a second. Since version 7.6, consumers ask for ten a second, which would be most of the load on a manager
 // with many idle replications.
-func (m *consumerMachine) control(f mcbp.Frame) relay.Verdict {
+func (m *consumerMachine) handleControl(f mcbp.Frame) relay.Verdict {
 	c, err := mcbp.ParseControl(f)
 	if err != nil || c.Key != "set_noop_interval" {
 		return relay.Pass
@@ -405,7 +405,7 @@ func (m *consumerMachine) streamEnd(f mcbp.Frame, now time.Time) {
 	end, err := mcbp.ParseStreamEnd(f)
 	switch {
 	case err != nil:
-		m.crash(malformed(RoleProducer, f, err))
+		m.crash(malformedError(RoleProducer, f, err))
 	case of == endStale:
 		m.counts.StaleEnds++
 		if v.opaque == f.Opaque() {
@@ -413,7 +413,7 @@ func (m *consumerMachine) streamEnd(f mcbp.Frame, now time.Time) {
 		}
 	case of != endUnknown:
 		m.ownEnd(v, f.Opaque(), end.Reason, now)
-	case v != nil && v.beingAdded():
+	case v != nil && v.isBeingAdded():
 		m.crash(&UnexpectedStreamEnd{VB: v.vb, AddOpaque: v.op.addOpaque, StreamOpaque: f.Opaque(), Reason: end.Reason})
 	default:
 		m.counts.UnknownEnds++
@@ -438,8 +438,8 @@ func (v *vbucket) endOf(opaque mcbp.Opaque) string {
 	return endUnknown
 }
 
-// beingAdded reports whether the vbucket has an unanswered ADD_STREAM.
-func (v *vbucket) beingAdded() bool {
+// isBeingAdded reports whether the vbucket has an unanswered ADD_STREAM.
+func (v *vbucket) isBeingAdded() bool {
 	return (v.state == streamAdding || v.state == streamTakeover) && v.op != nil && !v.op.addAnswered && !v.op.active
 }
 
@@ -479,10 +479,10 @@ func (m *consumerMachine) takeoverEnd(v *vbucket, opaque mcbp.Opaque, reason mcb
 	}
 }
 
-// known finds the operation that an answer belongs to. An answer with a retired opaque is late: it is dropped and
+// findOperation finds the operation that an answer belongs to. An answer with a retired opaque is late: it is dropped and
 // counted. An opaque that was never issued means that the engines are out of step, which no longer matters once the
 // connection is shutting down.
-func (m *consumerMachine) known(from relay.Side, f mcbp.Frame) *streamOp {
+func (m *consumerMachine) findOperation(from relay.Side, f mcbp.Frame) *streamOp {
 	request, fate := m.opaques.lookup(f.Opaque())
 	if fate == opaqueOutstanding && (request.opcode != f.Opcode() || request.role != roleOf(from)) {
 		fate = opaqueNeverIssued // the opaque was not issued to this node, or not with this opcode
@@ -497,7 +497,7 @@ func (m *consumerMachine) known(from relay.Side, f mcbp.Frame) *streamOp {
 			m.counts.LateAnswers++
 			break
 		}
-		m.crash(&UnknownOpaque{Opcode: f.Opcode(), Opaque: f.Opaque(), Role: roleOf(from), VBs: m.adding()})
+		m.crash(&UnknownOpaque{Opcode: f.Opcode(), Opaque: f.Opaque(), Role: roleOf(from), VBs: m.pendingAdds()})
 	}
 	return nil
 }
@@ -506,10 +506,10 @@ func (m *consumerMachine) known(from relay.Side, f mcbp.Frame) *streamOp {
 // different byte order.
 func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 	if _, err := mcbp.ParseAddStreamAnswer(f); err != nil {
-		m.crash(malformed(RoleConsumer, f, err))
+		m.crash(malformedError(RoleConsumer, f, err))
 		return
 	}
-	op := m.known(relay.Consumer, f)
+	op := m.findOperation(relay.Consumer, f)
 	if op == nil {
 		return
 	}
@@ -532,7 +532,7 @@ func (m *consumerMachine) addAnswer(f mcbp.Frame, now time.Time) {
 		return
 	}
 	if op.kind == opTakeover {
-		m.takeoverMoved(op, now)
+		m.advanceTakeover(op, now)
 		return
 	}
 	m.setState(op.vb, streamLive)
@@ -550,10 +550,10 @@ const privilegeToStream = "DcpStream"
 // ended the stream before our close arrived.
 func (m *consumerMachine) closeAnswer(from relay.Side, f mcbp.Frame, now time.Time) {
 	if _, err := mcbp.ParseStatusAnswer(f); err != nil {
-		m.crash(malformed(roleOf(from), f, err))
+		m.crash(malformedError(roleOf(from), f, err))
 		return
 	}
-	op := m.known(from, f)
+	op := m.findOperation(from, f)
 	if op == nil {
 		return
 	}
@@ -572,11 +572,11 @@ func (m *consumerMachine) closeAnswer(from relay.Side, f mcbp.Frame, now time.Ti
 			op.closeErr = &StreamStatusError{Op: mcbp.OpDCPCloseStream, VB: op.vb.vb, Role: roleOf(from), Status: f.Status()}
 		}
 	}
-	m.closeMoved(op, now)
+	m.advanceClose(op, now)
 }
 
-// closeMoved completes a close once both engines have answered.
-func (m *consumerMachine) closeMoved(op *streamOp, now time.Time) {
+// advanceClose completes a close once both engines have answered.
+func (m *consumerMachine) advanceClose(op *streamOp, now time.Time) {
 	if !op.consumerDone || !op.producerDone {
 		return
 	}
@@ -603,7 +603,7 @@ func (m *consumerMachine) streamRequest(f mcbp.Frame, now time.Time) {
 	}
 	v.opaque, v.known = f.Opaque(), true
 	if op := v.op; op != nil && op.kind != opClose {
-		op.progressed(now)
+		op.resetDeadline(now)
 		m.unlist(op)
 		op.stream = f.Opaque()
 		m.byStream[op.stream] = op
@@ -617,7 +617,7 @@ func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay
 	if !ok || op.vb.opaque != f.Opaque() || op.addAnswered {
 		return relay.Pass
 	}
-	op.progressed(now)
+	op.resetDeadline(now)
 	switch f.Status() {
 	case mcbp.StatusRollback:
 		if op.keep {
@@ -646,8 +646,8 @@ func (m *consumerMachine) streamRequestAnswer(f mcbp.Frame, now time.Time) relay
 // failover logs. More than that is a loop.
 const maxRollbacks = 25
 
-// progressed restarts an add's deadline.
-func (op *streamOp) progressed(now time.Time) {
+// resetDeadline restarts an add's deadline.
+func (op *streamOp) resetDeadline(now time.Time) {
 	if op.rollbacks <= maxRollbacks {
 		op.moved = now
 	}
@@ -661,7 +661,7 @@ func (m *consumerMachine) stateRequest(f mcbp.Frame, now time.Time) {
 	}
 	request, err := mcbp.ParseSetVBucketState(f)
 	if err != nil {
-		m.crash(malformed(RoleProducer, f, err))
+		m.crash(malformedError(RoleProducer, f, err))
 		return
 	}
 	v.op.requested = request.State
@@ -675,7 +675,7 @@ func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 		return
 	}
 	if _, err := mcbp.ParseStatusAnswer(f); err != nil {
-		m.crash(malformed(RoleConsumer, f, err))
+		m.crash(malformedError(RoleConsumer, f, err))
 		return
 	}
 	op.moved = now
@@ -686,13 +686,13 @@ func (m *consumerMachine) stateAnswer(f mcbp.Frame, now time.Time) {
 	} else if requested == mcbp.VBucketActive {
 		op.active = true
 	}
-	m.takeoverMoved(op, now)
+	m.advanceTakeover(op, now)
 }
 
-// takeoverMoved completes a takeover when its ADD_STREAM is answered and the consumer has acknowledged the active
+// advanceTakeover completes a takeover when its ADD_STREAM is answered and the consumer has acknowledged the active
 // state, in either order. A failed takeover lingers until its ADD_STREAM is answered, because a stream that is being
 // added cannot be cancelled.
-func (m *consumerMachine) takeoverMoved(op *streamOp, now time.Time) {
+func (m *consumerMachine) advanceTakeover(op *streamOp, now time.Time) {
 	if op.addAnswered && (op.settled || op.active) {
 		m.setState(op.vb, streamNone)
 		m.proceed(op, nil, now)
@@ -724,7 +724,7 @@ func (m *consumerMachine) unlist(op *streamOp) {
 	}
 }
 
-// settle reports an operation's result to its call. The operation may go on.
+// settle reports an operation's result to its call. The operation may continue.
 func (m *consumerMachine) settle(op *streamOp, err error) {
 	if op.settled {
 		return
@@ -790,14 +790,14 @@ func (m *consumerMachine) shut(id callID, now time.Time) {
 	case phaseConnecting, phaseOpen, phaseCrashed:
 	}
 	m.shutBy = append(m.shutBy, id)
-	abandon := m.phase == phaseConnecting || len(m.adding()) > 0
-	for _, v := range m.sorted() {
+	abandon := m.phase == phaseConnecting || len(m.pendingAdds()) > 0
+	for _, v := range m.sortedVBuckets() {
 		abandon = abandon || v.state == streamTakeover
 	}
 	m.failCalls(ErrShut)
 	m.phase = phaseShutting
 	if !abandon {
-		for _, v := range m.sorted() {
+		for _, v := range m.sortedVBuckets() {
 			if v.state == streamLive {
 				m.closeAtConsumer(v, now)
 			}
@@ -826,17 +826,17 @@ func (m *consumerMachine) closeAtConsumer(v *vbucket, now time.Time) {
 
 // leaveProducer treats the closes in progress as if the producer had answered them.
 func (m *consumerMachine) leaveProducer(now time.Time) {
-	for _, v := range m.sorted() {
+	for _, v := range m.sortedVBuckets() {
 		if v.state != streamClosing || v.op.producerDone {
 			continue
 		}
 		m.opaques.retire(v.op.producerOpaque, now)
 		v.op.producerDone = true
-		m.closeMoved(v.op, now)
+		m.advanceClose(v.op, now)
 	}
 }
 
-// failCalls fails every open call. Requests on the wire go on without them.
+// failCalls fails every open call. Requests on the wire continue without them.
 func (m *consumerMachine) failCalls(err error) {
 	ids := slices.Sorted(maps.Keys(m.calls))
 	for _, v := range m.vbs {
@@ -870,8 +870,8 @@ func (m *consumerMachine) shutIfQuiet() {
 	m.shutBy = nil
 }
 
-// awaits reports whether an answer is missing, so that ticks are needed.
-func (m *consumerMachine) awaits() bool {
+// isAwaitingAnswer reports whether an answer is missing, so that ticks are needed.
+func (m *consumerMachine) isAwaitingAnswer() bool {
 	return (len(m.pending) > 0 || len(m.waitingForOpaque) > 0) && m.phase != phaseCrashed
 }
 
@@ -879,8 +879,8 @@ func (m *consumerMachine) awaits() bool {
 type sockets interface {
 	// progress returns a number that grows with the connection's CONTROL frames and the vbucket's stream frames.
 	progress(vb uint16) uint64
-	// unwritten reports whether requests are still waiting to be written. Until they are, no answer is due.
-	unwritten(side relay.Side) bool
+	// hasUnwritten reports whether requests are still waiting to be written. Until they are, no answer is due.
+	hasUnwritten(side relay.Side) bool
 }
 
 // tick checks the deadlines. An operation that made no progress within its limit crashes the connection: only a new one
@@ -894,10 +894,10 @@ func (m *consumerMachine) tick(now time.Time, seen sockets) {
 		if n := seen.progress(op.vb.vb); n != op.progress {
 			op.progress, op.moved = n, now
 		}
-		if seen.unwritten(relay.Consumer) || op.kind == opClose && seen.unwritten(relay.Producer) {
+		if seen.hasUnwritten(relay.Consumer) || op.kind == opClose && seen.hasUnwritten(relay.Producer) {
 			op.moved = now
 		}
-		if !m.expired(op, now) {
+		if !m.hasExpired(op, now) {
 			continue
 		}
 		switch {
@@ -925,7 +925,7 @@ func (m *consumerMachine) tick(now time.Time, seen sockets) {
 // count as progress, and under constant writes there is always another one.
 const maxAddFactor = 20
 
-func (m *consumerMachine) expired(op *streamOp, now time.Time) bool {
+func (m *consumerMachine) hasExpired(op *streamOp, now time.Time) bool {
 	limit := m.limits.Add
 	switch {
 	case op.kind == opClose:
@@ -1004,7 +1004,7 @@ func (v *vbucket) forget() {
 	v.opaque, v.known = mcbp.Opaque{}, false
 }
 
-func (m *consumerMachine) sorted() []*vbucket {
+func (m *consumerMachine) sortedVBuckets() []*vbucket {
 	return slices.SortedFunc(maps.Values(m.vbs), func(a, b *vbucket) int { return int(a.vb) - int(b.vb) })
 }
 
@@ -1020,8 +1020,8 @@ func (m *consumerMachine) streams() []uint16 {
 	return live
 }
 
-// adding returns the vbuckets with an unanswered ADD_STREAM, sorted.
-func (m *consumerMachine) adding() []uint16 {
+// pendingAdds returns the vbuckets with an unanswered ADD_STREAM, sorted.
+func (m *consumerMachine) pendingAdds() []uint16 {
 	var vbs []uint16
 	for op := range m.pending {
 		if op.kind != opClose && !op.addAnswered {
@@ -1032,8 +1032,8 @@ func (m *consumerMachine) adding() []uint16 {
 	return vbs
 }
 
-// watched returns the vbuckets whose frames count as progress, sorted.
-func (m *consumerMachine) watched() []uint16 {
+// watchedVBuckets returns the vbuckets whose frames count as progress, sorted.
+func (m *consumerMachine) watchedVBuckets() []uint16 {
 	vbs := make([]uint16, 0, len(m.pending))
 	for op := range m.pending {
 		if op.kind != opClose {
@@ -1051,8 +1051,8 @@ func roleOf(side relay.Side) string {
 	return RoleProducer
 }
 
-// malformed is the crash reason for a frame that could not be decoded.
-func malformed(role string, f mcbp.Frame, refusal error) error {
+// malformedError is the crash reason for a frame that could not be decoded.
+func malformedError(role string, f mcbp.Frame, refusal error) error {
 	e := &MalformedFrame{Role: role, Why: refusal.Error()}
 	var layout *mcbp.LayoutError
 	if errors.As(refusal, &layout) {

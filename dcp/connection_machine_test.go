@@ -18,19 +18,19 @@ import (
 
 // script plays the two engines and a caller for one machine, and records the effects.
 type script struct {
-	t       *testing.T
-	m       *consumerMachine
-	now     time.Time
-	sent    map[relay.Side][]mcbp.Frame
-	answers map[callID]map[uint16]error
-	ended   []RawStreamEnded
-	watched []uint16
-	shut    []callID
-	crash   error
-	calls   callID
-	seen    map[uint16]uint64
-	stuck   map[relay.Side]bool
-	told    func(RawEffect)
+	t        *testing.T
+	m        *consumerMachine
+	now      time.Time
+	sent     map[relay.Side][]mcbp.Frame
+	answers  map[callID]map[uint16]error
+	ended    []RawStreamEnded
+	watched  []uint16
+	shut     []callID
+	crash    error
+	calls    callID
+	seen     map[uint16]uint64
+	stuck    map[relay.Side]bool
+	reported func(RawEffect)
 	// states are the states that the machine has reported.
 	states map[uint16]streamState
 }
@@ -47,15 +47,15 @@ func newScript(t *testing.T) *script {
 		require.NotEqual(s.t, from, to)
 		s.states[vb] = to
 	}
-	s.m.opened(s.now)
+	s.m.handleOpened(s.now)
 	s.perform()
 	return s
 }
 
 func (s *script) perform() {
-	for _, e := range s.m.take() {
-		if s.told != nil {
-			s.told(e)
+	for _, e := range s.m.takeEffects() {
+		if s.reported != nil {
+			s.reported(e)
 		}
 		require.NoError(s.t, s.crash, "nothing may follow a crash")
 		switch e := e.(type) {
@@ -98,7 +98,7 @@ func (s *script) request(changes ...streamChange) callID {
 }
 
 func (s *script) frame(from relay.Side, p *mcbp.Packet) relay.Verdict {
-	v := s.m.frame(from, p.Frame(), s.now)
+	v := s.m.handleFrame(from, p.Frame(), s.now)
 	s.perform()
 	return v
 }
@@ -191,11 +191,11 @@ func (s *script) pass(d time.Duration) {
 
 func (s *script) progress(vb uint16) uint64 { return s.seen[vb] }
 
-func (s *script) unwritten(side relay.Side) bool { return s.stuck[side] }
+func (s *script) hasUnwritten(side relay.Side) bool { return s.stuck[side] }
 
-func (s *script) unanswered(id callID) { assert.NotContains(s.t, s.answers, id) }
+func (s *script) requireUnanswered(id callID) { assert.NotContains(s.t, s.answers, id) }
 
-func (s *script) failed(id callID, vb uint16, target any) {
+func (s *script) requireFailed(id callID, vb uint16, target any) {
 	require.Contains(s.t, s.answers, id)
 	require.Error(s.t, s.answers[id][vb])
 	assert.ErrorAs(s.t, s.answers[id][vb], target)
@@ -206,8 +206,8 @@ func (s *script) ok(id callID) {
 	assert.Empty(s.t, s.answers[id])
 }
 
-// closed answers a close on both sides.
-func (s *script) closed(vb uint16, consumer, producer mcbp.Status) {
+// answerClose answers a close on both sides.
+func (s *script) answerClose(vb uint16, consumer, producer mcbp.Status) {
 	s.closeAnswer(relay.Consumer, vb, consumer)
 	s.closeAnswer(relay.Producer, vb, producer)
 }
@@ -252,10 +252,10 @@ func TestTheReplyMatchesTheStreamState(t *testing.T) {
 	s.addAnswer(1, mcbp.StatusSuccess)
 	s.end(1, 1, mcbp.EndStateChanged)
 	require.NoError(t, s.crash)
-	s.unanswered(id)
+	s.requireUnanswered(id)
 	s.addAnswer(2, mcbp.StatusSuccess)
 	var ended *StreamEndedError
-	s.failed(id, 1, &ended)
+	s.requireFailed(id, 1, &ended)
 	assert.Equal(t, mcbp.EndStateChanged, ended.Reason)
 	assert.NotContains(t, s.answers[id], uint16(2))
 	assert.Empty(t, s.ended, "the caller has been told")
@@ -274,7 +274,7 @@ func TestAStaleEndCrashesNothing(t *testing.T) {
 	s.streamReq(7, 2)
 	assert.Equal(t, relay.Pass, s.end(7, 1, mcbp.EndClosed), "after it")
 	require.NoError(t, s.crash)
-	s.unanswered(taking)
+	s.requireUnanswered(taking)
 	assert.EqualValues(t, 2, s.m.counts.StaleEnds)
 	assert.Empty(t, s.ended)
 }
@@ -312,9 +312,9 @@ func TestAnyConfirmationCompletesAClose(t *testing.T) {
 		id := s.call(opClose, 7)
 		assert.NotEqual(t, s.last(relay.Consumer, mcbp.OpDCPCloseStream, 7).Opaque(), s.last(relay.Producer, mcbp.OpDCPCloseStream, 7).Opaque())
 		assert.Equal(t, relay.Drop, s.closeAnswer(relay.Producer, 7, status))
-		s.unanswered(id)
+		s.requireUnanswered(id)
 		s.end(7, 1, mcbp.EndClosed)
-		s.unanswered(id)
+		s.requireUnanswered(id)
 		assert.Equal(t, relay.Drop, s.closeAnswer(relay.Consumer, 7, status))
 		s.ok(id)
 		assert.Empty(t, s.ended)
@@ -380,7 +380,7 @@ func TestAStreamThatForbidsRollbackIsRefusedIfItNeedsOne(t *testing.T) {
 	call := s.request(streamChange{VB: 7, Kind: opResume})
 	s.streamReq(7, 1)
 	rollback := mcbp.StreamRequestAnswer{Opaque: streamOpaque(1), Status: mcbp.StatusRollback, Rollback: 973}
-	verdict := s.m.frame(relay.Producer, mcbp.Frame(rollback.Append(nil)), s.now)
+	verdict := s.m.handleFrame(relay.Producer, mcbp.Frame(rollback.Append(nil)), s.now)
 	s.perform()
 	assert.Equal(t, relay.Drop, verdict, "the consumer never hears of it")
 	sent := s.sent[relay.Consumer]
@@ -411,7 +411,7 @@ func TestARollbackIsAllowedOnlyOverTheConnectionThatRefusedIt(t *testing.T) {
 		call := s.request(streamChange{VB: 7, Kind: opRollBack})
 		s.streamReq(7, 1)
 		rollback := mcbp.StreamRequestAnswer{Opaque: streamOpaque(1), Status: mcbp.StatusRollback, Rollback: 973}
-		verdict := s.m.frame(relay.Producer, mcbp.Frame(rollback.Append(nil)), s.now)
+		verdict := s.m.handleFrame(relay.Producer, mcbp.Frame(rollback.Append(nil)), s.now)
 		s.perform()
 		if !allowed {
 			assert.Equal(t, relay.Drop, verdict)
@@ -433,7 +433,7 @@ func TestATakeoverThatForbidsRollbackNeverRollsBack(t *testing.T) {
 	call := s.request(streamChange{VB: 7, Kind: opClose}, streamChange{VB: 7, Kind: opResumeTakeover})
 	s.streamReq(7, 1)
 	rollback := mcbp.StreamRequestAnswer{Opaque: streamOpaque(1), Status: mcbp.StatusRollback, Rollback: 973}
-	assert.Equal(t, relay.Drop, s.m.frame(relay.Producer, mcbp.Frame(rollback.Append(nil)), s.now))
+	assert.Equal(t, relay.Drop, s.m.handleFrame(relay.Producer, mcbp.Frame(rollback.Append(nil)), s.now))
 	s.perform()
 	s.addAnswer(7, mcbp.StatusTemporaryFailure)
 	assert.Equal(t, map[uint16]error{7: &RollbackRefused{VB: 7, Seqno: 973}}, s.answers[call])
@@ -544,7 +544,7 @@ func TestStarvedOperationsGoOnWhenOpaquesFreeUp(t *testing.T) {
 	require.Len(t, s.sent[relay.Consumer], maxOutstanding)
 	s.addAnswer(0, mcbp.StatusNotMyVBucket)
 	require.Len(t, s.sent[relay.Consumer], maxOutstanding+1)
-	s.unanswered(id)
+	s.requireUnanswered(id)
 }
 
 // A close needs two opaques. If only one opaque is free, a close must not take it, or several closes could deadlock.
@@ -561,13 +561,13 @@ func TestAQueuedCloseAllocatesNoOpaques(t *testing.T) {
 	s.call(opAdd, 8)
 	assert.EqualValues(t, 8, s.last(relay.Consumer, mcbp.OpDCPAddStream, 8).VBucket(), "one is enough for it")
 	s.pass(time.Second)
-	s.closed(7, mcbp.StatusSuccess, mcbp.StatusSuccess)
+	s.answerClose(7, mcbp.StatusSuccess, mcbp.StatusSuccess)
 	s.ok(closing)
 }
 
 // Only the connection knows whether a stream is gone after a refused close.
 func TestARefusedCloseSaysWhetherTheStreamIsGone(t *testing.T) {
-	for name, is := range map[string]struct {
+	for name, tc := range map[string]struct {
 		consumer, producer mcbp.Status
 		end, gone          bool
 	}{
@@ -581,14 +581,14 @@ func TestARefusedCloseSaysWhetherTheStreamIsGone(t *testing.T) {
 			s := newScript(t)
 			s.live(7, 1)
 			id := s.call(opClose, 7)
-			if is.end {
+			if tc.end {
 				s.end(7, 1, mcbp.EndStateChanged)
 			}
-			s.closed(7, is.consumer, is.producer)
+			s.answerClose(7, tc.consumer, tc.producer)
 			var refused *StreamStatusError
-			s.failed(id, 7, &refused)
-			assert.Equal(t, is.gone, refused.Gone)
-			assert.Equal(t, is.gone, len(s.m.streams()) == 0)
+			s.requireFailed(id, 7, &refused)
+			assert.Equal(t, tc.gone, refused.Gone)
+			assert.Equal(t, tc.gone, len(s.m.streams()) == 0)
 		})
 	}
 }
@@ -613,16 +613,16 @@ func TestErrorsNameWhatHappened(t *testing.T) {
 func TestProducersAskAtMostOnceASecondWhetherTheConsumerIsAlive(t *testing.T) {
 	for text, want := range map[string]string{"0.100000": "1", "0.5": "1", "1": "", "20": "", "": "", "soon": ""} {
 		m := newScript(t).m
-		m.take()
-		verdict := m.frame(relay.Consumer, mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: text}.Append(nil), time.Time{})
+		m.takeEffects()
+		verdict := m.handleFrame(relay.Consumer, mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: text}.Append(nil), time.Time{})
 		if want == "" {
 			assert.Equal(t, relay.Pass, verdict, text)
-			assert.Empty(t, m.take(), text)
+			assert.Empty(t, m.takeEffects(), text)
 			continue
 		}
 		assert.Equal(t, relay.Drop, verdict, text)
 		frame := mcbp.Frame(mcbp.Control{Opaque: streamOpaque(3), Key: "set_noop_interval", Value: want}.Append(nil))
-		assert.Equal(t, []RawEffect{RawInject{To: relay.Producer, Frame: frame}}, m.take(), text)
+		assert.Equal(t, []RawEffect{RawInject{To: relay.Producer, Frame: frame}}, m.takeEffects(), text)
 	}
-	assert.Equal(t, relay.Pass, newScript(t).m.frame(relay.Consumer, mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil), time.Time{}))
+	assert.Equal(t, relay.Pass, newScript(t).m.handleFrame(relay.Consumer, mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil), time.Time{}))
 }

@@ -39,7 +39,7 @@
 //
 // [ReplicationCrashed] is published, calls in flight fail with the same reason, and both connections are reopened. After more than 3 crashes
 // in 10 s, [ReplicationGaveUp] is published, and the next attempt follows after a delay that doubles from 1 s to 5 min. A node that is down
-// or warming up is retried every second, and one that refuses for good every 10 s; neither counts as a crash. The caller has to detect a
+// or warming up is retried every second, and one that refuses permanently every 10 s; neither counts as a crash. The caller has to detect a
 // frozen node, and call [Manager.Silent].
 //
 // A lost stream is restored automatically, unless:

@@ -56,9 +56,9 @@ func (e engines) nukeAll(ctx context.Context, keep []string) (ended int, err err
 	return ended, nil
 }
 
-// holds reports whether a node has a DCP connection with that name. If the node doesn't answer it is probably
+// hasConnection reports whether a node has a DCP connection with that name. If the node doesn't answer it is probably
 // restarting, and no other manager is fighting for the name.
-func (e engines) holds(ctx context.Context, node, name string) bool {
+func (e engines) hasConnection(ctx context.Context, node, name string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
 	defer cancel()
 	connections, err := e.connections(ctx, node)
@@ -68,7 +68,7 @@ func (e engines) holds(ctx context.Context, node, name string) bool {
 	return slices.ContainsFunc(connections, func(d kv.DCPConnection) bool { return d.Name == name })
 }
 
-// admits reports whether a node says that it lets clients in. A node that doesn't answer is probably restarting.
+// admits reports whether a node says that it admits clients. A node that doesn't answer is probably restarting.
 func (e engines) admits(ctx context.Context, node string) bool {
 	ctx, cancel := context.WithTimeout(ctx, e.opts.Limits.Connect)
 	defer cancel()
@@ -105,9 +105,9 @@ func (e engines) connect(ctx context.Context, node string) (*kv.Client, error) {
 const (
 	// ExpelTime is the longest that [Manager.Expel] takes.
 	ExpelTime = 5 * time.Second
-	// expelLooks is how many times the engine's list of connections is polled before the names are opened again. Our own connections are also listed for a
+	// expelPolls is how many times the engine's list of connections is polled before the names are opened again. Our own connections are also listed for a
 	// moment, and look the same.
-	expelLooks = 10
+	expelPolls = 10
 	expelPause = 50 * time.Millisecond
 )
 
@@ -135,7 +135,7 @@ func (e engines) expel(ctx context.Context, consumers []string) error {
 			unopened[connection.Name] = true
 		}
 	}
-	for look := 0; ; look++ {
+	for poll := 0; ; poll++ {
 		takeovers, err := client.DCPTakeovers(ctx)
 		left := slices.Sorted(maps.Keys(unopened))
 		for _, name := range slices.Sorted(maps.Keys(takeovers)) {
@@ -146,7 +146,7 @@ func (e engines) expel(ctx context.Context, consumers []string) error {
 		if err == nil && len(left) == 0 {
 			return nil
 		}
-		if err == nil && look%expelLooks == 0 {
+		if err == nil && poll%expelPolls == 0 {
 			for _, name := range left {
 				if err = e.replace(ctx, name); err != nil {
 					break

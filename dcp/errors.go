@@ -115,8 +115,8 @@ func (e *ReplicationError) Unwrap() error { return e.Err }
 
 // wrap adds the replication to an error that does not name one yet.
 func (r Replication) wrap(err error) error {
-	var said *ReplicationError
-	if err == nil || errors.As(err, &said) {
+	var output *ReplicationError
+	if err == nil || errors.As(err, &output) {
 		return err
 	}
 	return &ReplicationError{Producer: r.Producer, Consumer: r.Consumer, Conn: r.Conn, Err: err}

@@ -42,8 +42,8 @@ const (
 	// Engines recognise a replication by this prefix.
 	namePrefix = "replication:"
 	// How many bytes of each part a shortened connection name keeps.
-	keptNodeName   = 35
-	keptBucketName = 60
+	nodeNamePrefixLen   = 35
+	bucketNamePrefixLen = 60
 )
 
 // ConnectionName returns the DCP connection name for a replication of a bucket from producer to consumer. conn numbers the replications between the
@@ -61,7 +61,7 @@ func ConnectionName(producer, consumer, bucket string, conn int) string {
 	// The hash only keeps shortened names apart; it protects nothing.
 	hash := sha1.Sum([]byte(name))
 	return namePrefix + shortNode(producer, common) + "->" + shortNode(consumer, common) + ":" +
-		bucket[:min(len(bucket), keptBucketName)] + ":" + base64.StdEncoding.EncodeToString(hash[:])
+		bucket[:min(len(bucket), bucketNamePrefixLen)] + ":" + base64.StdEncoding.EncodeToString(hash[:])
 }
 
 func commonPrefix(a, b string) int {
@@ -75,10 +75,10 @@ func commonPrefix(a, b string) int {
 // shortNode keeps the part of the name that differs from the other node's.
 func shortNode(name string, common int) string {
 	start := common
-	if len(name)-common < keptNodeName {
-		start = max(0, len(name)-keptNodeName)
+	if len(name)-common < nodeNamePrefixLen {
+		start = max(0, len(name)-nodeNamePrefixLen)
 	}
-	return name[start:min(len(name), start+keptNodeName)]
+	return name[start:min(len(name), start+nodeNamePrefixLen)]
 }
 
 // Event reports a change in a replication. Events are published on [Options].Events. Each restart of a replication's consumer connection begins a new

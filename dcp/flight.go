@@ -71,8 +71,8 @@ func (r *flightRecorder) read(now time.Time, from relay.Side, f mcbp.Frame) (eve
 	return r.count - 1
 }
 
-// decided adds the verdict, unless the event has been overwritten.
-func (r *flightRecorder) decided(event uint64, verdict flightVerdict) {
+// recordVerdict adds the verdict, unless the event has been overwritten.
+func (r *flightRecorder) recordVerdict(event uint64, verdict flightVerdict) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.count-event <= uint64(len(r.slots)) {
@@ -80,7 +80,7 @@ func (r *flightRecorder) decided(event uint64, verdict flightVerdict) {
 	}
 }
 
-func (r *flightRecorder) injected(now time.Time, to relay.Side, f mcbp.Frame) {
+func (r *flightRecorder) recordInjection(now time.Time, to relay.Side, f mcbp.Frame) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.next(now, FlightInjected).frame(to, f)

@@ -37,17 +37,17 @@ func TestFlightLines(t *testing.T) {
 	r.connection(step(), phaseConnecting, phaseOpen)
 	r.vbucket(step(), 17, streamNone, streamTakeover)
 	request := mcbp.Frame(mcbp.AddStream{VBucket: 17, Opaque: add, Flags: mcbp.StreamFlagTakeover}.Append(nil))
-	r.injected(step(), relay.Consumer, request)
+	r.recordInjection(step(), relay.Consumer, request)
 	streamReq := &mcbp.Packet{
 		Opcode: mcbp.OpDCPStreamReq, VBucket: 17, Opaque: stream, Extras: binary.BigEndian.AppendUint64(nil, 1<<32), Value: []byte("secret"),
 	}
 	r.read(step(), relay.Consumer, streamReq.Frame())
 	r.read(step(), relay.Producer, answerTo(streamReq.Frame(), mcbp.StatusRollback).Frame())
 	r.read(step(), relay.Producer, mcbp.SetVBucketState{VBucket: 17, Opaque: stream, State: mcbp.VBucketPending}.Append(nil))
-	r.decided(r.read(step(), relay.Consumer, answerTo(request, mcbp.StatusNotMyVBucket).Frame()), flightDropped)
+	r.recordVerdict(r.read(step(), relay.Consumer, answerTo(request, mcbp.StatusNotMyVBucket).Frame()), flightDropped)
 	r.read(step(), relay.Producer, (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPCloseStream, Opaque: mcbp.Opaque{9}}).Frame())
-	r.injected(step(), relay.Producer, closeStreamFrame(0, add))
-	r.decided(r.read(step(), relay.Producer, endFrame(17, stream, mcbp.EndStateChanged)), flightCrashed)
+	r.recordInjection(step(), relay.Producer, closeStreamFrame(0, add))
+	r.recordVerdict(r.read(step(), relay.Producer, endFrame(17, stream, mcbp.EndStateChanged)), flightCrashed)
 	r.connection(step(), phaseOpen, phaseCrashed)
 
 	var lines []string
@@ -127,7 +127,7 @@ func TestFlightRecorderKeepsTheLastEventsInOrder(t *testing.T) {
 				})
 			default:
 				for event, i := range judgeable {
-					r.decided(event, flightDropped)
+					r.recordVerdict(event, flightDropped)
 					all[i].Verdict = "drop"
 					delete(judgeable, event)
 					break
@@ -144,8 +144,8 @@ func TestFlightRecorderDoesNotAllocate(t *testing.T) {
 	now := flightStart
 	assert.Zero(t, testing.AllocsPerRun(1000, func() {
 		now = now.Add(time.Second)
-		r.decided(r.read(now, relay.Producer, f), flightDropped)
-		r.injected(now, relay.Consumer, f)
+		r.recordVerdict(r.read(now, relay.Producer, f), flightDropped)
+		r.recordInjection(now, relay.Consumer, f)
 		r.vbucket(now, 1, streamNone, streamAdding)
 		r.connection(now, phaseConnecting, phaseOpen)
 	}))
@@ -156,7 +156,7 @@ func TestFlightRecorderAllowsConcurrentReads(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for range 1000 {
-			r.decided(r.read(flightStart, relay.Producer, endFrame(1, streamOpaque(1), 2)), flightCrashed)
+			r.recordVerdict(r.read(flightStart, relay.Producer, endFrame(1, streamOpaque(1), 2)), flightCrashed)
 		}
 	})
 	for range 100 {
@@ -200,8 +200,8 @@ func TestFlightRecorderLimits(t *testing.T) {
 func BenchmarkFlight(b *testing.B) {
 	r, f := newFlightRecorder(defaultFlight, flightStart), endFrame(1, streamOpaque(1), 2)
 	for name, record := range map[string]func(time.Time){
-		"read":     func(now time.Time) { r.decided(r.read(now, relay.Producer, f), flightDropped) },
-		"injected": func(now time.Time) { r.injected(now, relay.Consumer, f) },
+		"read":     func(now time.Time) { r.recordVerdict(r.read(now, relay.Producer, f), flightDropped) },
+		"injected": func(now time.Time) { r.recordInjection(now, relay.Consumer, f) },
 		"vbucket":  func(now time.Time) { r.vbucket(now, 1, streamNone, streamAdding) },
 	} {
 		b.Run(name, func(b *testing.B) {
@@ -216,14 +216,14 @@ func BenchmarkFlight(b *testing.B) {
 
 // The change of the connection's phase is recorded before its consequences.
 func TestFlightRecorderShowsWhyStreamsClose(t *testing.T) {
-	p := newConsumerConn(&replicationEnv{log: slog.New(slog.DiscardHandler), meter: newReplicationMeter()})
-	p.flight, p.machine.changed = newFlightRecorder(16, flightStart), p.changed
-	p.machine.opened(flightStart)
-	p.enter(p.machine.phase)
-	p.machine.setState(p.machine.vbucket(3), streamLive)
-	p.machine.shut(1, flightStart)
+	cc := newConsumerConn(&replicationEnv{log: slog.New(slog.DiscardHandler), meter: newReplicationMeter()})
+	cc.flight, cc.machine.changed = newFlightRecorder(16, flightStart), cc.recordTransition
+	cc.machine.handleOpened(flightStart)
+	cc.enter(cc.machine.phase)
+	cc.machine.setState(cc.machine.vbucket(3), streamLive)
+	cc.machine.shut(1, flightStart)
 	var states []string
-	for _, e := range p.flight.events() {
+	for _, e := range cc.flight.events() {
 		states = append(states, e.From+" "+e.To)
 	}
 	assert.Equal(t, []string{"connecting open", "none live", "open shutting", "live closing"}, states)

@@ -265,13 +265,13 @@ func (m *Manager) Continue() { m.tell(func(m *managerMachine, _ time.Time) { m.s
 // alive for minutes. The manager closes the node's connections, and calls that need the node fail at once. Replications keep trying to reconnect.
 // Silent never blocks.
 func (m *Manager) Silent(node string, reason error) {
-	m.tell(func(m *managerMachine, _ time.Time) { m.silent(node, reason) })
+	m.tell(func(m *managerMachine, _ time.Time) { m.handleSilentNode(node, reason) })
 }
 
 // Returned tells the manager that a node is reachable again, or has its bucket again. Replications that are waiting to retry connect at
 // once. Returned never blocks.
 func (m *Manager) Returned(node string) {
-	m.tell(func(m *managerMachine, now time.Time) { m.returned(node, now) })
+	m.tell(func(m *managerMachine, now time.Time) { m.handleNodeReturn(node, now) })
 }
 
 // Expect sets the producers that should have a replication into this node. The metrics show an expected producer as down if it has no
@@ -306,7 +306,7 @@ func (m *Manager) ConnectionFor(producer string, vb uint16) string {
 
 // Heard returns when each node last sent data over a replication of this bucket. These are the times in Status.Heard, but unlike [Manager.Status],
 // Heard never blocks.
-func (m *Manager) Heard() map[string]time.Time { return m.traffic.heard(m.opts.Consumer) }
+func (m *Manager) Heard() map[string]time.Time { return m.traffic.lastHeard(m.opts.Consumer) }
 
 // TrackTraffic sets the vbuckets whose bytes [Manager.TrafficBytes] counts. An empty set costs nothing. It never
 // blocks.

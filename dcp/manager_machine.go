@@ -37,7 +37,7 @@ type managerMachine struct {
 	prepares []*prepare
 	// unfenced holds the takeovers that failed and may still be running. staleConnections says the same of connections
 	// left by an earlier manager.
-	unfenced         map[replicationKey]*unfenced
+	unfenced         map[replicationKey]*unfencedTakeovers
 	staleConnections staleConnections
 	// batches collects the operations for each replication during one event; sent holds those on their way.
 	batches map[replicationKey]*batch
@@ -66,7 +66,7 @@ func newManagerMachine(bucket, consumer string, conns int, limits Limits) *manag
 		calls:        map[callID]struct{}{},
 		batches:      map[replicationKey]*batch{},
 		sent:         map[callID]*batch{},
-		unfenced:     map[replicationKey]*unfenced{},
+		unfenced:     map[replicationKey]*unfencedTakeovers{},
 
 		vbucketRequests: map[uint16]uint64{},
 	}
@@ -74,16 +74,16 @@ func newManagerMachine(bucket, consumer string, conns int, limits Limits) *manag
 
 func (m *managerMachine) emit(e managerEffect) { m.out = append(m.out, e) }
 
-// take sends the collected operations and returns the effects of the last event.
-func (m *managerMachine) take() []managerEffect {
+// takeEffects sends the collected operations and returns the effects of the last event.
+func (m *managerMachine) takeEffects() []managerEffect {
 	m.flush()
 	out := m.out
 	m.out = nil
 	return out
 }
 
-// current accepts a request if it has the prepared epoch and there is room for it.
-func (m *managerMachine) current(id callID, epoch uint64) bool {
+// admitInEpoch accepts a request if it has the prepared epoch and there is room for it.
+func (m *managerMachine) admitInEpoch(id callID, epoch uint64) bool {
 	var err error
 	switch {
 	case m.stop.asked:
@@ -128,7 +128,7 @@ func (m *managerMachine) answer(id callID, err error) {
 
 // apply changes the desired producers of some vbuckets, "" for none. add is how their streams are opened.
 func (m *managerMachine) apply(id callID, epoch uint64, owner string, changes map[uint16]string, add opKind, now time.Time) {
-	if m.current(id, epoch) {
+	if m.admitInEpoch(id, epoch) {
 		m.change(id, owner, changes, add, now)
 	}
 }
@@ -156,7 +156,7 @@ func (m *managerMachine) change(id callID, owner string, changes map[uint16]stri
 	}
 }
 
-// settle reports the result of one vbucket to its caller. The work itself may go on.
+// settle reports the result of one vbucket to its caller. The work itself may continue.
 func (m *managerMachine) settle(w *work, err error) {
 	call := w.call
 	if call == nil {
@@ -178,7 +178,7 @@ func (m *managerMachine) settle(w *work, err error) {
 
 // retain closes every stream that is not in wanted and removes it from the desired streams. It opens no streams.
 func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted map[uint16]string, now time.Time) {
-	if !m.current(id, epoch) {
+	if !m.admitInEpoch(id, epoch) {
 		return
 	}
 	changes := map[uint16]string{}
@@ -196,7 +196,7 @@ func (m *managerMachine) retain(id callID, epoch uint64, owner string, wanted ma
 // want sets desired producers and answers at once. The streams are opened like those lost in a crash: healthy ones first, then the
 // quarantined ones, one at a time. rollBack allows rollbacks as long as the producer stays connected.
 func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string, rollBack bool, now time.Time) {
-	if !m.current(id, epoch) {
+	if !m.admitInEpoch(id, epoch) {
 		return
 	}
 	for _, vb := range slices.Sorted(maps.Keys(wanted)) {
@@ -207,7 +207,7 @@ func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string,
 			m.lost[vb] = r
 			m.dropIfIdle(r)
 		}
-		if m.missing(r) {
+		if m.needsRestore(r) {
 			m.replicationFor(m.key(r.desired, vb))
 		}
 	}
@@ -217,7 +217,7 @@ func (m *managerMachine) want(id callID, epoch uint64, wanted map[uint16]string,
 
 // release hands the vbuckets of an owner back to the manager.
 func (m *managerMachine) release(id callID, epoch uint64, owner string) {
-	if !m.current(id, epoch) {
+	if !m.admitInEpoch(id, epoch) {
 		return
 	}
 	for _, r := range m.replicas {
@@ -362,9 +362,9 @@ func (m *managerMachine) batch(key replicationKey, w *work, now time.Time, chang
 	}
 	s := m.replicationFor(key)
 	if !w.own {
-		s.hurry()
+		s.shortenBackoff()
 	}
-	if s.rested(now) {
+	if s.canRestart(now) {
 		m.startReplication(s)
 	}
 	if s.backlog += len(changes); changes[len(changes)-1].Kind != opClose {
@@ -406,7 +406,7 @@ func (m *managerMachine) flush() {
 		m.nextID++
 		b.id = m.nextID
 		m.sent[b.id] = b
-		if s := m.replications[key]; s.runs() {
+		if s := m.replications[key]; s.isRunning() {
 			m.emit(b.callReplicator)
 		} else {
 			s.held = append(s.held, b.callReplicator)
@@ -414,16 +414,16 @@ func (m *managerMachine) flush() {
 	}
 }
 
-// replicatorAnswered handles a replicator's answer: err if the whole call failed, errs for individual vbuckets.
+// handleReplicatorAnswer handles a replicator's answer: err if the whole call failed, errs for individual vbuckets.
 // incarnation is that of the connections that got the call, 0 if none did.
-func (m *managerMachine) replicatorAnswered(id callID, errs map[uint16]error, err error, incarnation uint64, now time.Time) {
+func (m *managerMachine) handleReplicatorAnswer(id callID, errs map[uint16]error, err error, incarnation uint64, now time.Time) {
 	b, ok := m.sent[id]
 	if !ok {
 		return
 	}
 	delete(m.sent, id)
-	if s, there := m.replications[b.key]; there {
-		if s.suspected != nil && (planned(err) || errors.Is(err, ErrShut)) {
+	if s, present := m.replications[b.key]; present {
+		if s.suspected != nil && (isPlannedExit(err) || errors.Is(err, ErrShut)) {
 			err = s.lastErr // why it was stopped
 		}
 		s.backlog = max(s.backlog-len(b.changes), 0)
@@ -442,24 +442,24 @@ func (m *managerMachine) replicatorAnswered(id callID, errs map[uint16]error, er
 			failed = errs[w.replica.vb]
 		}
 		if w.takesOver() && !w.closing && failed != nil {
-			m.takeoverFailed(w.replica.vb, b.key, failed, incarnation)
+			m.handleTakeoverFailed(w.replica.vb, b.key, failed, incarnation)
 		}
 		w.collateral = err != nil && w.replica.failures == 0
 		if w.collateral && w.own && incarnation == 0 {
 			w.replica.notBefore = now.Add(m.pause(0, firstReplicaRetry))
 		}
-		m.moved(w, b.key, failed, now)
+		m.handleVBucketResult(w, b.key, failed, now)
 	}
-	m.drained()
+	m.finishPrepares()
 	if s := m.replications[b.key]; s != nil && len(b.works) == 1 && b.works[0].probe {
-		m.probed(s, now)
+		m.probeNext(s, now)
 		return
 	}
 	m.reconcile(now)
 }
 
-// moved handles the answer for one vbucket.
-func (m *managerMachine) moved(w *work, key replicationKey, err error, now time.Time) {
+// handleVBucketResult handles the answer for one vbucket.
+func (m *managerMachine) handleVBucketResult(w *work, key replicationKey, err error, now time.Time) {
 	r, refused := w.replica, refusedClose(err)
 	switch {
 	case err == nil && (w.closing || w.takesOver()), refused != nil && refused.Gone:
@@ -513,7 +513,7 @@ func (m *managerMachine) finish(w *work, err error, now time.Time) {
 	case err == nil:
 		r.failures, r.notBefore, r.exists = 0, time.Time{}, time.Time{}
 	case w.own:
-		m.notRestored(w, err, now)
+		m.handleRestoreFailure(w, err, now)
 	case existsAlready(err) && now.Sub(m.foreignSearch.last) >= m.limits.Close:
 		// The caller has the error. Clear the way for the next attempt.
 		m.searchForeign(now)
@@ -537,8 +537,8 @@ const shutPause = time.Second
 // and would commit old durable writes as soon as a replica acknowledges them. Such a commit would look like a client's write
 // that the other copies lack.
 
-// lostStreams forgets the streams of a replication that lost its connections.
-func (m *managerMachine) lostStreams(key replicationKey, now time.Time) {
+// forgetStreams forgets the streams of a replication that lost its connections.
+func (m *managerMachine) forgetStreams(key replicationKey, now time.Time) {
 	var lost []*replica
 	for _, r := range m.replicas {
 		if r.has && r.on == key {
@@ -547,13 +547,13 @@ func (m *managerMachine) lostStreams(key replicationKey, now time.Time) {
 	}
 	slices.SortFunc(lost, byVBucket)
 	for _, r := range lost {
-		m.lose(r, now)
+		m.handleLostStream(r, now)
 		m.dropIfIdle(r)
 	}
 }
 
-// lose forgets a stream that was lost. If the vbucket has an owner, the owner is told and decides what to do.
-func (m *managerMachine) lose(r *replica, now time.Time) {
+// handleLostStream forgets a stream that was lost. If the vbucket has an owner, the owner is told and decides what to do.
+func (m *managerMachine) handleLostStream(r *replica, now time.Time) {
 	if now.Sub(r.since) >= settledAfter {
 		r.failures, r.notBefore = 0, time.Time{}
 	}
@@ -564,13 +564,13 @@ func (m *managerMachine) lose(r *replica, now time.Time) {
 	}
 }
 
-// streamEnded handles the end of a live stream that we did not close.
-func (m *managerMachine) streamEnded(key replicationKey, vb uint16, now time.Time) {
+// handleStreamEnded handles the end of a live stream that we did not close.
+func (m *managerMachine) handleStreamEnded(key replicationKey, vb uint16, now time.Time) {
 	r, ok := m.replicas[vb]
 	if !ok || !r.has || r.on != key {
 		return
 	}
-	m.lose(r, now)
+	m.handleLostStream(r, now)
 	if r.work == nil {
 		m.postpone(r, now)
 	}
@@ -594,13 +594,13 @@ func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time
 	counted := slices.Compact(slices.Sorted(slices.Values(named)))
 	room := m.limits.Suspects
 	for _, r := range m.replicas {
-		if r.failures > 0 && m.wantedOver(r, key) && !slices.Contains(counted, r.vb) {
+		if r.failures > 0 && m.isWantedOver(r, key) && !slices.Contains(counted, r.vb) {
 			room--
 		}
 	}
 	for _, vb := range counted {
 		r, known := m.replicas[vb]
-		if !known || !m.wantedOver(r, key) || room <= 0 {
+		if !known || !m.isWantedOver(r, key) || room <= 0 {
 			continue
 		}
 		room--
@@ -611,13 +611,13 @@ func (m *managerMachine) quarantine(key replicationKey, named []uint16, now time
 	}
 }
 
-// wantedOver reports whether a vbucket is wanted over this replication and has no stream over another one.
-func (m *managerMachine) wantedOver(r *replica, key replicationKey) bool {
+// isWantedOver reports whether a vbucket is wanted over this replication and has no stream over another one.
+func (m *managerMachine) isWantedOver(r *replica, key replicationKey) bool {
 	return r.desired != "" && m.key(r.desired, r.vb) == key && (!r.has || r.on == key)
 }
 
-// notRestored decides when a stream that the manager could not restore is tried again.
-func (m *managerMachine) notRestored(w *work, err error, now time.Time) {
+// handleRestoreFailure decides when a stream that the manager could not restore is tried again.
+func (m *managerMachine) handleRestoreFailure(w *work, err error, now time.Time) {
 	r := w.replica
 	var refused *RollbackRefused
 	switch {
@@ -649,7 +649,7 @@ func (m *managerMachine) reconcile(now time.Time) {
 	}
 	var due []*replica
 	for _, r := range m.lost {
-		if !m.missing(r) || now.Before(r.notBefore) {
+		if !m.needsRestore(r) || now.Before(r.notBefore) {
 			continue
 		}
 		if s, ok := m.replications[m.key(r.desired, r.vb)]; !ok || s.phase == replicationUp {
@@ -666,8 +666,8 @@ func (m *managerMachine) reconcile(now time.Time) {
 	}
 }
 
-// missing reports whether the manager should restore a stream.
-func (m *managerMachine) missing(r *replica) bool {
+// needsRestore reports whether the manager should restore a stream.
+func (m *managerMachine) needsRestore(r *replica) bool {
 	return m.lost[r.vb] != nil && r.desired != "" && !r.has && r.work == nil && r.next == nil && r.owner == "" && !r.blocked && r.held == nil
 }
 
@@ -692,24 +692,24 @@ func (m *managerMachine) restore(r *replica, now time.Time) {
 	}
 }
 
-// producerAnswered says whether a producer lets clients in. An answer from before the connections came up is ignored.
-func (m *managerMachine) producerAnswered(id callID, key replicationKey, admits bool, now time.Time) {
+// handleProducerAnswer says whether a producer admits clients. An answer from before the connections came up is ignored.
+func (m *managerMachine) handleProducerAnswer(id callID, key replicationKey, admits bool, now time.Time) {
 	if s, ok := m.replications[key]; ok && s.asked == id {
 		s.admits, s.askAt = admits, now.Add(shutPause)
 		m.reconcile(now)
 	}
 }
 
-// probed continues with the replication's next quarantined vbucket. It doesn't look at all vbuckets each time, because
+// probeNext continues with the replication's next quarantined vbucket. It doesn't look at all vbuckets each time, because
 // that would take too long if many are quarantined; the next tick does.
-func (m *managerMachine) probed(s *replicationState, now time.Time) {
+func (m *managerMachine) probeNext(s *replicationState, now time.Time) {
 	if len(m.prepares) > 0 || m.stop.asked {
 		return
 	}
 	for s.backlog == 0 && len(s.waiting) > 0 {
 		r := s.waiting[0]
 		s.waiting = s.waiting[1:]
-		if m.missing(r) {
+		if m.needsRestore(r) {
 			m.restore(r, now)
 		}
 	}
@@ -722,8 +722,8 @@ type prepare struct {
 	reset   bool
 }
 
-// unfenced has the takeovers that failed on a replication. Its field after is the incarnation of the last one. asked means that the fence is under way.
-type unfenced struct {
+// unfencedTakeovers has the takeovers that failed on a replication. Its field after is the incarnation of the last one. asked means that the fence is in progress.
+type unfencedTakeovers struct {
 	vbs   []uint16
 	after uint64
 	asked bool
@@ -781,7 +781,7 @@ func (m *managerMachine) prepare(id callID, epoch uint64, now time.Time) {
 	}
 	m.cancelUnsent(ErrSuperseded, now)
 	m.fenceAll()
-	m.drained()
+	m.finishPrepares()
 }
 
 // suspend fails all work that no node has seen yet. A stream that is moving to another producer is closed, but not
@@ -803,7 +803,7 @@ func (m *managerMachine) suspend(now time.Time) {
 // cancelUnsent fails the calls that no connection has seen.
 func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	for _, s := range m.sortedReplications() {
-		if s.runs() {
+		if s.isRunning() {
 			m.emit(cancelWaiting{s.key, reason})
 		} else {
 			m.failHeld(s, reason, now)
@@ -811,8 +811,8 @@ func (m *managerMachine) cancelUnsent(reason error, now time.Time) {
 	}
 }
 
-// drained answers the prepares once nothing of an older epoch is on the wire or can still get there.
-func (m *managerMachine) drained() {
+// finishPrepares answers the prepares once nothing of an older epoch is on the wire or can still get there.
+func (m *managerMachine) finishPrepares() {
 	if len(m.prepares) == 0 || len(m.sent) > 0 || len(m.batches) > 0 || len(m.unfenced) > 0 || m.staleConnections != staleGone {
 		return
 	}
@@ -840,27 +840,27 @@ func (m *managerMachine) expirePrepares(now time.Time) {
 			busy[b.key] = true
 		}
 		for _, s := range m.sortedReplications() {
-			if busy[s.key] && s.runs() {
+			if busy[s.key] && s.isRunning() {
 				m.emit(reconnect{key: s.key})
 			}
 		}
 	}
 }
 
-// takeoverFailed remembers a failed takeover if an engine may have received it.
-func (m *managerMachine) takeoverFailed(vb uint16, key replicationKey, err error, incarnation uint64) {
+// handleTakeoverFailed remembers a failed takeover if an engine may have received it.
+func (m *managerMachine) handleTakeoverFailed(vb uint16, key replicationKey, err error, incarnation uint64) {
 	if incarnation == 0 || refusedBeforehand(err) {
 		return
 	}
 	u, known := m.unfenced[key]
 	if !known {
-		u = &unfenced{}
+		u = &unfencedTakeovers{}
 		m.unfenced[key] = u
 	}
 	if incarnation > u.after {
 		u.after, u.asked = incarnation, false
 	}
-	if at, there := slices.BinarySearch(u.vbs, vb); !there {
+	if at, present := slices.BinarySearch(u.vbs, vb); !present {
 		u.vbs = slices.Insert(slices.Clone(u.vbs), at, vb)
 	}
 	m.fenceAll()
@@ -900,30 +900,30 @@ func (m *managerMachine) fenceAll() {
 			continue
 		}
 		u.asked = true
-		m.emit(fenceTakeover{key: key, after: u.after, byName: !s.runs()})
+		m.emit(fenceTakeover{key: key, after: u.after, byName: !s.isRunning()})
 	}
 }
 
-// takeoverFenced handles the outcome of a fence: the consumer was reopened after that incarnation, or couldn't be. Takeovers that failed on later
+// handleTakeoverFenced handles the outcome of a fence: the consumer was reopened after that incarnation, or couldn't be. Takeovers that failed on later
 // incarnations still need their own fence.
-func (m *managerMachine) takeoverFenced(key replicationKey, after uint64, err error) {
+func (m *managerMachine) handleTakeoverFenced(key replicationKey, after uint64, err error) {
 	u, ok := m.unfenced[key]
 	switch {
 	case !ok || u.after > after:
-		m.drained()
+		m.finishPrepares()
 	case err != nil:
 		u.asked = false
 		m.answerPrepares(&UnfencedError{VBs: u.vbs, Err: err})
 	default:
 		delete(m.unfenced, key)
-		m.drained()
+		m.finishPrepares()
 	}
 }
 
-// opened says that the consumer connection of an incarnation is open, which fences everything before it.
-func (m *managerMachine) opened(key replicationKey, incarnation uint64) {
+// handleOpened says that the consumer connection of an incarnation is open, which fences everything before it.
+func (m *managerMachine) handleOpened(key replicationKey, incarnation uint64) {
 	if u, ok := m.unfenced[key]; ok && u.after < incarnation {
-		m.takeoverFenced(key, incarnation-1, nil)
+		m.handleTakeoverFenced(key, incarnation-1, nil)
 	}
 }
 
@@ -935,15 +935,15 @@ func (m *managerMachine) forgetIncarnations(key replicationKey) {
 	}
 }
 
-// staleNuked handles the outcome of a nukeStale.
-func (m *managerMachine) staleNuked(err error) {
+// handleStaleNuked handles the outcome of a nukeStale.
+func (m *managerMachine) handleStaleNuked(err error) {
 	if err != nil {
 		m.staleConnections = staleUnknown
 		m.answerPrepares(err)
 		return
 	}
 	m.staleConnections = staleGone
-	m.drained()
+	m.finishPrepares()
 }
 
 // fence reopens the consumer connection of the replication that carries a vbucket. The outcome is its answer.
@@ -957,22 +957,22 @@ func (m *managerMachine) fence(id callID, vb uint16, producer string) {
 		s.heldFences = append(s.heldFences, id)
 		return
 	}
-	m.emit(fenceReplication{call: id, key: key, byName: !s.runs()})
+	m.emit(fenceReplication{call: id, key: key, byName: !s.isRunning()})
 }
 
 // managerEffect is something for the manager process to do. Effects must be carried out in order.
 type managerEffect interface{ managerEffect() }
 
 type (
-	// startReplication starts a replication's supervisor. replicationStarted is the answer.
+	// startReplication starts a replication's supervisor. handleReplicationStarted is the answer.
 	startReplication struct{ key replicationKey }
-	// stopReplication closes a replication's streams, then terminates it. replicationStopped is the answer.
+	// stopReplication closes a replication's streams, then terminates it. handleReplicationStopped is the answer.
 	stopReplication struct {
 		key replicationKey
 		// urgent is false if the replication is merely idle.
 		urgent bool
 	}
-	// callReplicator passes operations to a replicator. replicatorAnswered is the answer.
+	// callReplicator passes operations to a replicator. handleReplicatorAnswer is the answer.
 	callReplicator struct {
 		id      callID
 		key     replicationKey
@@ -996,7 +996,7 @@ type (
 		key  replicationKey
 		role string
 	}
-	// fenceTakeover is answered by takeoverFenced, fenceReplication answers the caller. With byName there is no running
+	// fenceTakeover is answered by handleTakeoverFenced, fenceReplication answers the caller. With byName there is no running
 	// replication, and the consumer is opened by name.
 	fenceTakeover struct {
 		key    replicationKey
@@ -1008,20 +1008,20 @@ type (
 		key    replicationKey
 		byName bool
 	}
-	// nukeForeign ends all replications into this node that the engine has and that are not ours. foreignNuked is the
+	// nukeForeign ends all replications into this node that the engine has and that are not ours. handleForeignNuked is the
 	// answer.
 	nukeForeign struct{ ours []string }
-	// findRival asks a node whether it has a connection with the replication's name. rivalFound is the answer.
+	// findRival asks a node whether it has a connection with the replication's name. handleRivalCheck is the answer.
 	findRival struct {
 		key  replicationKey
 		node string
 	}
-	// askProducer asks whether a producer lets clients in. producerAnswered is the answer.
+	// askProducer asks whether a producer admits clients. handleProducerAnswer is the answer.
 	askProducer struct {
 		id  callID
 		key replicationKey
 	}
-	// nukeStale ends the connections that an earlier manager has left in the consumer's engine. staleNuked is the answer.
+	// nukeStale ends the connections that an earlier manager has left in the consumer's engine. handleStaleNuked is the answer.
 	nukeStale struct{}
 	// answerManager answers a request.
 	answerManager struct {

@@ -33,7 +33,7 @@ type managerProcess struct {
 	log          *slog.Logger
 
 	tick actors.Timer
-	// resting is the machine's status while it is at rest, and otherwise nil.
+	// resting is the machine's status while it is idle, and otherwise nil.
 	resting *Status
 }
 
@@ -83,8 +83,8 @@ func (p *managerProcess) wake(c *actors.Context) {
 	}
 }
 
-// ticked advances the machine's time, unless it is at rest, and schedules the next tick.
-func (p *managerProcess) ticked(c *actors.Context, now time.Time) {
+// handleTick advances the machine's time, unless it is idle, and schedules the next tick.
+func (p *managerProcess) handleTick(c *actors.Context, now time.Time) {
 	if changed := p.checkAddresses(); changed || p.resting == nil {
 		p.resting = nil
 		p.machine.tick(now)
@@ -136,11 +136,11 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 	case replicationEvent:
 		p.replicationEvent(msg, now)
 	case actors.Response:
-		p.answered(msg, now)
+		p.handleAnswer(msg, now)
 	case actors.Down:
 		p.replicationDown(msg, now)
 	case managerTick:
-		p.ticked(c, now)
+		p.handleTick(c, now)
 	case outcome:
 		msg(now)
 	default:
@@ -153,8 +153,8 @@ func (p *managerProcess) HandleInfo(c *actors.Context, msg any) error {
 // checkAddresses replaces connections to nodes that have another address by now, and reports whether there are any.
 func (p *managerProcess) checkAddresses() (changed bool) {
 	for key, r := range p.running {
-		if r.env.addressChanged() {
-			p.machine.addressChanged(key)
+		if r.env.hasAddressChanged() {
+			p.machine.handleAddressChanged(key)
 			changed = true
 		}
 	}
@@ -172,19 +172,19 @@ func (p *managerProcess) replicationEvent(m replicationEvent, now time.Time) {
 	case ReplicationUp:
 		p.machine.replicationIsUp(key, e.Incarnation, e.At)
 	case ReplicationCrashed:
-		p.machine.replicationCrashed(key, e.Incarnation, e.Reason, e.VBs, e.At)
+		p.machine.handleReplicationCrashed(key, e.Incarnation, e.Reason, e.VBs, e.At)
 	case ReplicationFenced:
-		p.machine.replicationCrashed(key, e.Incarnation, ErrFenced, nil, e.At)
+		p.machine.handleReplicationCrashed(key, e.Incarnation, ErrFenced, nil, e.At)
 	case StreamEnded:
-		p.machine.streamEnded(key, e.VB, now)
+		p.machine.handleStreamEnded(key, e.VB, now)
 	}
 }
 
-func (p *managerProcess) answered(msg actors.Response, now time.Time) {
+func (p *managerProcess) handleAnswer(msg actors.Response, now time.Time) {
 	switch tag := msg.Tag.(type) {
 	case sentCall:
 		reply := p.replyOf(tag.key, msg)
-		p.machine.replicatorAnswered(tag.id, reply.errs, reply.err, reply.incarnation, now)
+		p.machine.handleReplicatorAnswer(tag.id, reply.errs, reply.err, reply.incarnation, now)
 	case sentFence:
 		tag.done(p.replyOf(tag.key, msg).err)
 	case reconnect: // the outcome is reported through the replication's events
@@ -236,7 +236,7 @@ func (p *managerProcess) fence(c *actors.Context, key replicationKey, byName boo
 }
 
 func (p *managerProcess) perform(c *actors.Context) {
-	for effects := p.machine.take(); len(effects) > 0; effects = p.machine.take() {
+	for effects := p.machine.takeEffects(); len(effects) > 0; effects = p.machine.takeEffects() {
 		for _, e := range effects {
 			p.act(c, e)
 		}
@@ -262,29 +262,29 @@ func (p *managerProcess) act(c *actors.Context, e managerEffect) {
 		p.log.Info("link_reset", "producer", e.key.producer, "conn", e.key.conn)
 		p.request(c, e.key, p.engines.fenceLimit(), fenceRequest{}, e)
 	case fenceTakeover:
-		p.fence(c, e.key, e.byName, fenceAfter{incarnation: e.after}, func(err error) { p.machine.takeoverFenced(e.key, e.after, err) })
+		p.fence(c, e.key, e.byName, fenceAfter{incarnation: e.after}, func(err error) { p.machine.handleTakeoverFenced(e.key, e.after, err) })
 	case fenceReplication:
 		p.fence(c, e.key, e.byName, fenceRequest{}, func(err error) { p.machine.answer(e.call, wrapFence(err)) })
 	case nukeStale:
 		c.Go(func(ctx context.Context) any {
 			_, err := p.engines.nukeAll(ctx, nil)
-			return outcome(func(time.Time) { p.machine.staleNuked(err) })
+			return outcome(func(time.Time) { p.machine.handleStaleNuked(err) })
 		})
 	case nukeForeign:
 		c.Go(func(ctx context.Context) any {
 			ended, err := p.engines.nukeAll(ctx, e.ours)
-			return outcome(func(now time.Time) { p.machine.foreignNuked(ended, err, now) })
+			return outcome(func(now time.Time) { p.machine.handleForeignNuked(ended, err, now) })
 		})
 	case findRival:
 		name := p.machine.replicationOf(e.key).Name()
 		c.Go(func(ctx context.Context) any {
-			found := p.engines.holds(ctx, e.node, name)
-			return outcome(func(now time.Time) { p.machine.rivalFound(e.key, found, now) })
+			found := p.engines.hasConnection(ctx, e.node, name)
+			return outcome(func(now time.Time) { p.machine.handleRivalCheck(e.key, found, now) })
 		})
 	case askProducer:
 		c.Go(func(ctx context.Context) any {
 			admits := p.engines.admits(ctx, e.key.producer)
-			return outcome(func(now time.Time) { p.machine.producerAnswered(e.id, e.key, admits, now) })
+			return outcome(func(now time.Time) { p.machine.handleProducerAnswer(e.id, e.key, admits, now) })
 		})
 	case answerManager:
 		p.callers.take(e.call).Fail(e.err) // nil means success
@@ -335,7 +335,7 @@ func (p *managerProcess) status() (s Status) {
 	} else {
 		s = p.machine.status()
 	}
-	s.Heard = p.traffic.heard(p.opts.Consumer)
+	s.Heard = p.traffic.lastHeard(p.opts.Consumer)
 	return s
 }
 
@@ -369,7 +369,7 @@ func (p *managerProcess) startReplication(c *actors.Context, key replicationKey)
 		meter:          p.metrics.replication(key),
 		traffic:        p.traffic.replication(key),
 	}
-	env.meter.starts()
+	env.meter.recordStart()
 	p.running[key] = &runningReplication{env: env}
 	limit := p.opts.Limits.Connect
 	c.Go(func(ctx context.Context) any {
@@ -382,7 +382,7 @@ func (p *managerProcess) startReplication(c *actors.Context, key replicationKey)
 				return nil, supervisor.TerminateChild(ctx, p.replications, env.replication.Name())
 			})
 		}
-		return outcome(func(now time.Time) { p.launched(c, env, sup, err, now) })
+		return outcome(func(now time.Time) { p.handleLaunched(c, env, sup, err, now) })
 	})
 }
 
@@ -392,8 +392,8 @@ func withTimeout[T any](ctx context.Context, limit time.Duration, f func(context
 	return f(ctx)
 }
 
-// launched handles the result of a start. By then the replication may already have sent events, or been stopped.
-func (p *managerProcess) launched(c *actors.Context, env *replicationEnv, sup *actors.PID, err error, now time.Time) {
+// handleLaunched handles the result of a start. By then the replication may already have sent events, or been stopped.
+func (p *managerProcess) handleLaunched(c *actors.Context, env *replicationEnv, sup *actors.PID, err error, now time.Time) {
 	key := keyOf(env.replication)
 	r, ok := p.running[key]
 	if !ok || r.env != env || r.stopping {
@@ -401,11 +401,11 @@ func (p *managerProcess) launched(c *actors.Context, env *replicationEnv, sup *a
 	}
 	if err != nil {
 		delete(p.running, key)
-		p.machine.replicationGone(key, err, now)
+		p.machine.handleReplicationGone(key, err, now)
 		return
 	}
 	r.ref = c.Monitor(sup)
-	p.machine.replicationStarted(key)
+	p.machine.handleReplicationStarted(key)
 }
 
 // stopReplication closes a replication's streams and then terminates it, without waiting.
@@ -424,7 +424,7 @@ func (p *managerProcess) stopReplication(c *actors.Context, key replicationKey, 
 		return outcome(func(now time.Time) {
 			delete(p.running, key)
 			p.log.Info("link_stopped", "producer", key.producer, "conn", key.conn, "err", err)
-			p.machine.replicationStopped(key, err, now)
+			p.machine.handleReplicationStopped(key, err, now)
 		})
 	})
 }
@@ -434,7 +434,7 @@ func (p *managerProcess) replicationDown(down actors.Down, now time.Time) {
 	for key, r := range p.running {
 		if r.ref == down.Ref {
 			delete(p.running, key)
-			p.machine.replicationGone(key, down.Reason, now)
+			p.machine.handleReplicationGone(key, down.Reason, now)
 			return
 		}
 	}

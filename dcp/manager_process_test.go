@@ -18,20 +18,22 @@ import (
 
 // A cancelled call may still be in the mailbox, so it must not share its arguments with the caller.
 func TestACallCopiesItsArguments(t *testing.T) {
-	for name, call := range map[string]func(s *stage, ctx context.Context, vbs map[uint16]string) error{
-		"Apply": func(s *stage, ctx context.Context, vbs map[uint16]string) error {
+	for name, call := range map[string]func(s *scriptedCluster, ctx context.Context, vbs map[uint16]string) error{
+		"Apply": func(s *scriptedCluster, ctx context.Context, vbs map[uint16]string) error {
 			return s.manager.Apply(ctx, 1, "", vbs)
 		},
-		"Want": func(s *stage, ctx context.Context, vbs map[uint16]string) error { return s.manager.Want(ctx, 1, vbs) },
-		"ResumeLater": func(s *stage, ctx context.Context, vbs map[uint16]string) error {
+		"Want": func(s *scriptedCluster, ctx context.Context, vbs map[uint16]string) error {
+			return s.manager.Want(ctx, 1, vbs)
+		},
+		"ResumeLater": func(s *scriptedCluster, ctx context.Context, vbs map[uint16]string) error {
 			return s.manager.ResumeLater(ctx, 1, vbs)
 		},
-		"Retain": func(s *stage, ctx context.Context, vbs map[uint16]string) error {
+		"Retain": func(s *scriptedCluster, ctx context.Context, vbs map[uint16]string) error {
 			return s.manager.Retain(ctx, 1, "", vbs)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, nil, func(s *stage) {
+			withScriptedCluster(t, nil, func(s *scriptedCluster) {
 				s.up(1, 2)
 				busy, leave := make(chan struct{}), make(chan struct{})
 				held := s.in(func() error {
@@ -61,7 +63,7 @@ func TestACallCopiesItsArguments(t *testing.T) {
 
 // If one node closed the stream and the other refused, there is no stream, and the status must not show one.
 func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0, 1)
 		closing := s.apply(-1)
 		s.c.write(answerTo(s.c.read(), mcbp.StatusSuccess))
@@ -82,7 +84,7 @@ func TestTheStatusOmitsHalfClosedStreams(t *testing.T) {
 // An engine that was restarted has old durable writes in its actives, and commits them as soon as a replica acknowledges
 // them. Clients are only admitted after the copies have been compared.
 func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		n0 := s.nodes["n0"]
 		admit := func(shut string) {
@@ -95,7 +97,7 @@ func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 		s.bothClosed()
 		s.replication()
 		actortest.Elapse(time.Minute)
-		assert.Empty(t, s.c.arrived())
+		assert.Empty(t, s.c.receivedFrames())
 		asked := s.apply(1)
 		add := s.c.read()
 		assert.EqualValues(t, 1, add.VBucket(), "on request it is opened")
@@ -107,9 +109,9 @@ func TestNoStreamIsRestoredBeforeItsProducerLetsClientsIn(t *testing.T) {
 	})
 }
 
-// Frames of its stream count as progress and may never stop. The caller gets an answer all the same. The state of the connection's streams is unknown, so it is replaced.
+// Frames of its stream count as progress and may never stop. The caller gets an answer anyway. The state of the connection's streams is unknown, so it is replaced.
 func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
-	onStage(t, func(s *stage) { s.limit = 4 * time.Hour }, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.limit = 4 * time.Hour }, func(s *scriptedCluster) {
 		s.up(0)
 		done := s.takeover(3)
 		add := s.c.read()
@@ -118,7 +120,7 @@ func TestAnEndlessTakeoverTimesOutDespiteProgress(t *testing.T) {
 		since := time.Now()
 		for len(done) == 0 && time.Since(since) < 3*answerLimit {
 			s.p.write(&mcbp.Packet{Opcode: mcbp.OpDCPMutation, VBucket: 3, Opaque: streamOpaque(9), Extras: make([]byte, 31)})
-			s.c.arrived()
+			s.c.receivedFrames()
 			actortest.Elapse(time.Minute)
 		}
 		var replication *ReplicationError
@@ -144,11 +146,11 @@ func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
 		answer.Value = f.Value()
 		return answer
 	}
-	onStage(t, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) {
 		s.limits.Connect = 30 * time.Second
 		s.nodes["n1"].replies[mcbp.OpHello] = slow
 		s.nodes["n1"].stats = []string{"eq_dcpq:" + ConnectionName("n0", "n1", "orders", 0) + ":type", "consumer"}
-	}, func(s *stage) { // the epoch has been prepared
+	}, func(s *scriptedCluster) { // the epoch has been prepared
 		require.NoError(t, s.manager.Fence(s.ctx, 0, "n0"))
 		for range 2 {
 			next(s, s.nodes["n1"].opened).rest()
@@ -159,7 +161,7 @@ func TestASlowNodeIsGivenTheSameTimeForEveryHandshake(t *testing.T) {
 
 // When a replication gives up, its replicator is shut down. Callers must still get the cause of the crash.
 func TestACallToAFailedReplicationReturnsTheLastCrash(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.nodes["n1"].on(mcbp.OpDCPOpen, silent)
 		adding := s.apply(0)
 		synctest.Wait() // now there is a replication

@@ -14,42 +14,42 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// site is a manager machine with everything around it: callers of several epochs, replications that start, connect,
+// managerSim is a manager machine with everything around it: callers of several epochs, replications that start, connect,
 // crash, give up and stop, and an engine with streams. It keeps its own model of the expected state.
-type site struct {
+type managerSim struct {
 	t   *rapid.T
 	m   *managerMachine
 	now time.Time
 
-	replications map[replicationKey]*siteReplication
+	replications map[replicationKey]*simReplication
 	streams      map[uint16]replicationKey
 	// outcomes are the results that goroutines of the process will report.
 	outcomes []func(err error)
 
 	ids     callID
 	waiting map[callID]bool
-	owners  map[uint16]siteOwner
+	owners  map[uint16]simOwner
 	// preparing are the calls that wait for an epoch. failed are the takeovers that may be running in the engine, with
 	// their incarnation. prepared means that the last epoch requested is prepared.
 	preparing map[callID]bool
-	failed    map[siteTakeover]uint64
+	failed    map[simTakeover]uint64
 	prepared  bool
 }
 
-type siteTakeover struct {
+type simTakeover struct {
 	vb  uint16
 	key replicationKey
 }
 
-type siteOwner struct {
+type simOwner struct {
 	name  string
 	epoch uint64
 }
 
-type siteReplication struct {
+type simReplication struct {
 	phase       replicationPhase // starting, connecting, up or stopping
 	incarnation uint64
-	// admits is the incarnation on which the producer was last seen to let clients in.
+	// admits is the incarnation on which the producer was last seen to admit clients.
 	admits uint64
 	calls  []callReplicator
 	dead   bool
@@ -57,15 +57,15 @@ type siteReplication struct {
 
 const staleProducer = "of a stale request"
 
-var siteProducers = []string{"n1", "n2", "n3"}
+var simProducers = []string{"n1", "n2", "n3"}
 
-func newSite(t *rapid.T) *site {
+func newManagerSim(t *rapid.T) *managerSim {
 	limits := Limits{Calls: 6, Links: 4, Backlog: 4, Suspects: 2}
-	s := &site{
+	s := &managerSim{
 		t: t, m: newManagerMachine("orders", "n9", 2, limits), now: time.Unix(1000, 0),
-		replications: map[replicationKey]*siteReplication{}, streams: map[uint16]replicationKey{},
-		waiting: map[callID]bool{}, owners: map[uint16]siteOwner{},
-		preparing: map[callID]bool{}, failed: map[siteTakeover]uint64{},
+		replications: map[replicationKey]*simReplication{}, streams: map[uint16]replicationKey{},
+		waiting: map[callID]bool{}, owners: map[uint16]simOwner{},
+		preparing: map[callID]bool{}, failed: map[simTakeover]uint64{},
 	}
 	s.m.jitter = func(d time.Duration) time.Duration { return d / 3 }
 	return s
@@ -73,7 +73,7 @@ func newSite(t *rapid.T) *site {
 
 // event delivers an event that is not a request. A vbucket's desired producer may only stay, or go back to what it
 // was before the current request, or become what the next one asks for.
-func (s *site) event(f func()) {
+func (s *managerSim) event(f func()) {
 	may := map[uint16][]string{}
 	for vb, r := range s.m.replicas {
 		may[vb] = []string{r.desired}
@@ -97,9 +97,9 @@ func (s *site) event(f func()) {
 }
 
 // happen carries out the machine's effects and checks the record.
-func (s *site) happen(f func()) {
+func (s *managerSim) happen(f func()) {
 	f()
-	for effects := s.m.take(); len(effects) > 0; effects = s.m.take() {
+	for effects := s.m.takeEffects(); len(effects) > 0; effects = s.m.takeEffects() {
 		for _, e := range effects {
 			s.perform(e)
 		}
@@ -110,18 +110,18 @@ func (s *site) happen(f func()) {
 	s.check()
 }
 
-func (s *site) perform(e managerEffect) {
+func (s *managerSim) perform(e managerEffect) {
 	switch e := e.(type) {
 	case startReplication:
 		require.NotContains(s.t, s.replications, e.key, "started twice")
 		require.NotEqual(s.t, staleProducer, e.key.producer)
-		s.replications[e.key] = &siteReplication{phase: replicationStarting}
+		s.replications[e.key] = &simReplication{phase: replicationStarting}
 	case stopReplication:
 		s.running(e.key).phase = replicationStopping
 	case callReplicator:
 		r := s.running(e.key)
 		r.calls = append(r.calls, e)
-		s.sent(e)
+		s.checkCall(e)
 	case cancelWaiting:
 		if r := s.running(e.key); r.phase == replicationConnecting {
 			s.fail(r, e.reason, 0)
@@ -137,20 +137,20 @@ func (s *site) perform(e managerEffect) {
 		s.byName(e.key, e.byName)
 		s.outcomes = append(s.outcomes, func(err error) {
 			if err == nil {
-				s.fenced(e.key, e.after)
+				s.completeFence(e.key, e.after)
 			}
-			s.m.takeoverFenced(e.key, e.after, err)
+			s.m.handleTakeoverFenced(e.key, e.after, err)
 		})
 	case fenceReplication:
 		s.byName(e.key, e.byName)
 		s.outcomes = append(s.outcomes, func(err error) { s.m.answer(e.call, err) })
 	case nukeStale:
-		s.outcomes = append(s.outcomes, s.m.staleNuked)
+		s.outcomes = append(s.outcomes, s.m.handleStaleNuked)
 	case nukeForeign:
-		s.outcomes = append(s.outcomes, func(err error) { s.m.foreignNuked(len(e.ours)%2, err, s.now) })
+		s.outcomes = append(s.outcomes, func(err error) { s.m.handleForeignNuked(len(e.ours)%2, err, s.now) })
 	case findRival:
 		require.NotContains(s.t, s.replications, e.key, "it would be found itself")
-		s.outcomes = append(s.outcomes, func(err error) { s.m.rivalFound(e.key, err == nil && e.key.conn == 0, s.now) })
+		s.outcomes = append(s.outcomes, func(err error) { s.m.handleRivalCheck(e.key, err == nil && e.key.conn == 0, s.now) })
 	case askProducer:
 		r := s.running(e.key)
 		incarnation := r.incarnation
@@ -158,7 +158,7 @@ func (s *site) perform(e managerEffect) {
 			if err == nil {
 				r.admits = incarnation
 			}
-			s.m.producerAnswered(e.id, e.key, err == nil, s.now)
+			s.m.handleProducerAnswer(e.id, e.key, err == nil, s.now)
 		})
 	case answerManager:
 		require.True(s.t, s.waiting[e.call], "call %d is answered twice", e.call)
@@ -171,20 +171,20 @@ func (s *site) perform(e managerEffect) {
 	}
 }
 
-func (s *site) running(key replicationKey) *siteReplication {
+func (s *managerSim) running(key replicationKey) *simReplication {
 	r := s.replications[key]
 	require.NotNil(s.t, r, "no such replication")
 	require.True(s.t, r.phase == replicationConnecting || r.phase == replicationUp, "the replication is %v", r.phase)
 	return r
 }
 
-func (s *site) byName(key replicationKey, byName bool) {
+func (s *managerSim) byName(key replicationKey, byName bool) {
 	r := s.replications[key]
 	require.Equal(s.t, r == nil || r.phase == replicationStopping, byName)
 }
 
-// sent checks the requests that the manager sends to an engine on its own.
-func (s *site) sent(call callReplicator) {
+// checkCall checks the requests that the manager sends to an engine on its own.
+func (s *managerSim) checkCall(call callReplicator) {
 	for _, w := range s.m.sent[call.id].works {
 		if !w.own {
 			require.False(s.t, s.m.suspended, "begun although nobody is there who has asked for it")
@@ -202,7 +202,7 @@ func (s *site) sent(call callReplicator) {
 	}
 }
 
-func (s *site) check() {
+func (s *managerSim) check() {
 	require.Empty(s.t, s.m.batches)
 	require.LessOrEqual(s.t, len(s.m.calls), s.m.limits.Calls)
 	require.LessOrEqual(s.t, len(s.m.prepares), s.m.limits.Calls)
@@ -217,11 +217,11 @@ func (s *site) check() {
 		require.False(s.t, r.has)
 	}
 	for key, r := range s.m.replications {
-		there := s.replications[key]
-		require.Equal(s.t, r.phase == replicationDown, there == nil, "replication %v is %v", key, r.phase)
+		present := s.replications[key]
+		require.Equal(s.t, r.phase == replicationDown, present == nil, "replication %v is %v", key, r.phase)
 		require.Equal(s.t, backlog[key], r.backlog)
 		require.LessOrEqual(s.t, r.backlog, s.m.limits.Backlog)
-		if r.runs() && !reasons[key] && r.backlog == 0 && !r.idleSince.IsZero() {
+		if r.isRunning() && !reasons[key] && r.backlog == 0 && !r.idleSince.IsZero() {
 			require.Less(s.t, s.now.Sub(r.idleSince), idleLimit+time.Minute, "a replication without reason")
 		}
 	}
@@ -244,12 +244,12 @@ func (s *site) check() {
 }
 
 // request makes a request with the current or another epoch.
-func (s *site) request() {
+func (s *managerSim) request() {
 	s.ids++
 	id := s.ids
 	s.waiting[id] = true
 	epoch := s.m.epoch
-	producer := rapid.SampledFrom(siteProducers)
+	producer := rapid.SampledFrom(simProducers)
 	stale := rapid.IntRange(0, 7).Draw(s.t, "stale") == 0
 	if stale {
 		epoch += rapid.SampledFrom([]uint64{1, 1 << 40}).Draw(s.t, "epoch")
@@ -278,11 +278,11 @@ func (s *site) request() {
 		case 5:
 			before := len(s.m.out)
 			s.m.release(id, epoch, owner)
-			if s.accepted(id, before) {
-				maps.DeleteFunc(s.owners, func(_ uint16, o siteOwner) bool { return o.name == owner })
+			if s.isAccepted(id, before) {
+				maps.DeleteFunc(s.owners, func(_ uint16, o simOwner) bool { return o.name == owner })
 			}
 		case 6:
-			s.m.fence(id, vb.Draw(s.t, "vb"), rapid.SampledFrom(siteProducers).Draw(s.t, "producer"))
+			s.m.fence(id, vb.Draw(s.t, "vb"), rapid.SampledFrom(simProducers).Draw(s.t, "producer"))
 		}
 	})
 	if stale && kind != 6 {
@@ -291,25 +291,25 @@ func (s *site) request() {
 }
 
 // own records the vbucket's owner, if the request is accepted.
-func (s *site) own(id callID, owner string, vbs []uint16, f func()) {
+func (s *managerSim) own(id callID, owner string, vbs []uint16, f func()) {
 	before := len(s.m.out)
 	// The owner counts from the moment of the request, regardless of its outcome.
 	old := maps.Clone(s.owners)
 	for _, vb := range vbs {
 		delete(s.owners, vb)
 		if owner != "" {
-			s.owners[vb] = siteOwner{name: owner, epoch: s.m.epoch}
+			s.owners[vb] = simOwner{name: owner, epoch: s.m.epoch}
 		}
 	}
 	f()
-	if !s.accepted(id, before) {
+	if !s.isAccepted(id, before) {
 		s.owners = old
 	}
-	maps.DeleteFunc(s.owners, func(vb uint16, _ siteOwner) bool { return s.m.replicas[vb] == nil })
+	maps.DeleteFunc(s.owners, func(vb uint16, _ simOwner) bool { return s.m.replicas[vb] == nil })
 }
 
-// accepted reports whether the machine has accepted a request.
-func (s *site) accepted(id callID, before int) bool {
+// isAccepted reports whether the machine has accepted a request.
+func (s *managerSim) isAccepted(id callID, before int) bool {
 	return !slices.ContainsFunc(s.m.out[before:], func(e managerEffect) bool {
 		var apply *ApplyError
 		a, ok := e.(answerManager)
@@ -317,17 +317,17 @@ func (s *site) accepted(id callID, before int) bool {
 	})
 }
 
-func (s *site) prepare(raise uint64) {
+func (s *managerSim) prepare(raise uint64) {
 	s.ids++
 	s.prepared = false
 	s.waiting[s.ids], s.preparing[s.ids] = true, true
 	epoch := s.m.epoch + raise
-	maps.DeleteFunc(s.owners, func(_ uint16, o siteOwner) bool { return o.epoch < epoch })
+	maps.DeleteFunc(s.owners, func(_ uint16, o simOwner) bool { return o.epoch < epoch })
 	s.event(func() { s.m.prepare(s.ids, epoch, s.now) })
 }
 
 // suspend ends all work that has not been sent to a node.
-func (s *site) suspend() {
+func (s *managerSim) suspend() {
 	s.event(func() { s.m.suspend(s.now) })
 	for key, r := range s.replications {
 		require.Empty(s.t, s.m.replications[key].held)
@@ -335,13 +335,13 @@ func (s *site) suspend() {
 	}
 }
 
-func (s *site) refresh() {
+func (s *managerSim) refresh() {
 	s.ids++
 	s.waiting[s.ids] = true
 	s.event(func() { s.m.refresh(s.ids) })
 }
 
-func (s *site) pass(by time.Duration) {
+func (s *managerSim) pass(by time.Duration) {
 	s.now = s.now.Add(by)
 	s.event(func() {
 		if s.m.tick(s.now); s.m.atRest() { // the process then stops ticking, and repeats the status
@@ -358,7 +358,7 @@ func (s *site) pass(by time.Duration) {
 }
 
 // with picks a replication in one of these phases, if there is one.
-func (s *site) with(do func(replicationKey, *siteReplication), phases ...replicationPhase) {
+func (s *managerSim) with(do func(replicationKey, *simReplication), phases ...replicationPhase) {
 	var keys []replicationKey
 	for _, key := range slices.SortedFunc(maps.Keys(s.replications), compareKeys) {
 		if slices.Contains(phases, s.replications[key].phase) {
@@ -372,68 +372,68 @@ func (s *site) with(do func(replicationKey, *siteReplication), phases ...replica
 	do(key, s.replications[key])
 }
 
-func (s *site) start() {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) start() {
+	s.with(func(key replicationKey, r *simReplication) {
 		s.event(func() {
 			r.phase = replicationConnecting
-			s.m.replicationStarted(key)
+			s.m.handleReplicationStarted(key)
 		})
 	}, replicationStarting)
 }
 
-func (s *site) up() {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) up() {
+	s.with(func(key replicationKey, r *simReplication) {
 		s.event(func() {
 			r.phase = replicationUp
 			r.incarnation++
-			s.fenced(key, r.incarnation-1)
+			s.completeFence(key, r.incarnation-1)
 			s.m.replicationIsUp(key, r.incarnation, s.now)
 		})
 	}, replicationConnecting)
 }
 
 // hasty is a replication whose events arrive before it is known to have started.
-func (s *site) hasty() {
-	s.with(func(key replicationKey, r *siteReplication) {
-		s.news(key, r)
+func (s *managerSim) hasty() {
+	s.with(func(key replicationKey, r *simReplication) {
+		s.takeEvents(key, r)
 	}, replicationStarting)
 }
 
-func (s *site) news(key replicationKey, r *siteReplication) {
+func (s *managerSim) takeEvents(key replicationKey, r *simReplication) {
 	s.outcomes = append(s.outcomes, func(error) {
 		if s.replications[key] == r {
-			s.m.replicationStarted(key)
+			s.m.handleReplicationStarted(key)
 		}
 	})
 	s.event(func() {
 		r.phase = replicationUp
 		r.incarnation++
-		s.fenced(key, r.incarnation-1)
+		s.completeFence(key, r.incarnation-1)
 		s.m.replicationIsUp(key, r.incarnation, s.now)
 	})
 }
 
 // fail fails all calls of a replication.
-func (s *site) fail(r *siteReplication, err error, incarnation uint64) {
+func (s *managerSim) fail(r *simReplication, err error, incarnation uint64) {
 	calls := r.calls
 	r.calls = nil
 	for _, call := range calls {
 		for _, change := range call.changes {
 			if change.Kind == opResumeTakeover && incarnation > 0 {
-				s.failed[siteTakeover{change.VB, call.key}] = incarnation
+				s.failed[simTakeover{change.VB, call.key}] = incarnation
 			}
 		}
-		s.m.replicatorAnswered(call.id, nil, err, incarnation, s.now)
+		s.m.handleReplicatorAnswer(call.id, nil, err, incarnation, s.now)
 	}
 }
 
-// fenced says that the replication's name was reopened after that incarnation.
-func (s *site) fenced(key replicationKey, after uint64) {
-	maps.DeleteFunc(s.failed, func(t siteTakeover, incarnation uint64) bool { return t.key == key && incarnation <= after })
+// completeFence says that the replication's name was reopened after that incarnation.
+func (s *managerSim) completeFence(key replicationKey, after uint64) {
+	maps.DeleteFunc(s.failed, func(t simTakeover, incarnation uint64) bool { return t.key == key && incarnation <= after })
 }
 
-// gone ends a replication. The next one with its name counts from 1 again.
-func (s *site) gone(key replicationKey) {
+// endReplication ends a replication. The next one with its name counts from 1 again.
+func (s *managerSim) endReplication(key replicationKey) {
 	delete(s.replications, key)
 	for t := range s.failed {
 		if t.key == key {
@@ -442,34 +442,34 @@ func (s *site) gone(key replicationKey) {
 	}
 }
 
-func (s *site) drop(key replicationKey) {
+func (s *managerSim) drop(key replicationKey) {
 	maps.DeleteFunc(s.streams, func(_ uint16, on replicationKey) bool { return on == key })
 }
 
-func (s *site) crash(key replicationKey, r *siteReplication, reason error, named []uint16) {
+func (s *managerSim) crash(key replicationKey, r *simReplication, reason error, named []uint16) {
 	r.phase = replicationConnecting
 	s.drop(key)
 	s.fail(r, reason, r.incarnation)
-	s.m.replicationCrashed(key, r.incarnation, reason, named, s.now)
+	s.m.handleReplicationCrashed(key, r.incarnation, reason, named, s.now)
 }
 
-func (s *site) crashes() {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) crashes() {
+	s.with(func(key replicationKey, r *simReplication) {
 		named := slices.Compact(slices.Sorted(slices.Values(rapid.SliceOfN(rapid.Uint16Range(0, 4), 0, 3).Draw(s.t, "named"))))
 		reason := rapid.SampledFrom([]error{ErrSocketClosed, &UnexpectedStreamEnd{}}).Draw(s.t, "reason")
 		s.event(func() { s.crash(key, r, reason, named) })
 	}, replicationUp)
 }
 
-func (s *site) givesUp() {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) givesUp() {
+	s.with(func(key replicationKey, r *simReplication) {
 		s.drop(key)
 		// Its replicator dies first. The manager gets its answers before it knows.
 		r.dead = true
 		s.event(func() { s.fail(r, errGaveUp, r.incarnation) })
 		s.event(func() {
-			s.gone(key)
-			s.m.replicationGone(key, errGaveUp, s.now)
+			s.endReplication(key)
+			s.m.handleReplicationGone(key, errGaveUp, s.now)
 			s.fail(r, errGaveUp, 1)
 		})
 	}, replicationStarting, replicationConnecting, replicationUp)
@@ -477,25 +477,25 @@ func (s *site) givesUp() {
 
 var errGaveUp = errors.New("gave up")
 
-func (s *site) stops() {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) stops() {
+	s.with(func(key replicationKey, r *simReplication) {
 		s.event(func() {
 			s.fail(r, ErrShut, r.incarnation)
-			s.gone(key)
+			s.endReplication(key)
 			s.drop(key)
-			s.m.replicationStopped(key, nil, s.now)
+			s.m.handleReplicationStopped(key, nil, s.now)
 		})
 	}, replicationStopping)
 }
 
-func (s *site) late() {
-	s.with(func(_ replicationKey, r *siteReplication) {
+func (s *managerSim) late() {
+	s.with(func(_ replicationKey, r *simReplication) {
 		s.event(func() { s.fail(r, &NotConnectedError{Err: ErrDeadline}, 0) })
 	}, replicationConnecting)
 }
 
-func (s *site) answers(outcome func(vb uint16) error) {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) answers(outcome func(vb uint16) error) {
+	s.with(func(key replicationKey, r *simReplication) {
 		if len(r.calls) > 0 {
 			s.answer(key, r, outcome)
 		}
@@ -506,7 +506,7 @@ func (s *site) answers(outcome func(vb uint16) error) {
 var adds = []opKind{opAdd, opResume, opRollBack}
 
 // answer lets the engines carry out a replication's oldest call.
-func (s *site) answer(key replicationKey, r *siteReplication, outcome func(vb uint16) error) {
+func (s *managerSim) answer(key replicationKey, r *simReplication, outcome func(vb uint16) error) {
 	call := r.calls[0]
 	r.calls = r.calls[1:]
 	errs := map[uint16]error{}
@@ -514,10 +514,10 @@ func (s *site) answer(key replicationKey, r *siteReplication, outcome func(vb ui
 		if errs[change.VB] != nil {
 			continue
 		}
-		on, there := s.streams[change.VB]
+		on, present := s.streams[change.VB]
 		err := outcome(change.VB)
 		switch {
-		case change.Kind == opClose && (!there || on != key):
+		case change.Kind == opClose && (!present || on != key):
 			// Already closed.
 		case change.Kind == opClose && err == nil:
 			delete(s.streams, change.VB)
@@ -527,9 +527,9 @@ func (s *site) answer(key replicationKey, r *siteReplication, outcome func(vb ui
 				delete(s.streams, change.VB)
 			}
 			errs[change.VB] = &StreamStatusError{Op: mcbp.OpDCPCloseStream, VB: change.VB, Status: mcbp.StatusBusy, Gone: gone}
-		case there && on != key:
+		case present && on != key:
 			require.Fail(s.t, "two streams", "vb %d on %v and %v", change.VB, on, key)
-		case slices.Contains(adds, change.Kind) && there:
+		case slices.Contains(adds, change.Kind) && present:
 			// It is live.
 		case err != nil:
 			errs[change.VB] = err
@@ -537,11 +537,11 @@ func (s *site) answer(key replicationKey, r *siteReplication, outcome func(vb ui
 			s.streams[change.VB] = key
 		}
 	}
-	s.event(func() { s.m.replicatorAnswered(call.id, errs, nil, r.incarnation, s.now) })
+	s.event(func() { s.m.handleReplicatorAnswer(call.id, errs, nil, r.incarnation, s.now) })
 }
 
-func (s *site) ended() {
-	s.with(func(key replicationKey, r *siteReplication) {
+func (s *managerSim) endStream() {
+	s.with(func(key replicationKey, r *simReplication) {
 		if len(r.calls) > 0 {
 			return // an end during a call is in its answer
 		}
@@ -549,13 +549,13 @@ func (s *site) ended() {
 		s.event(func() {
 			if s.streams[vb] == key {
 				delete(s.streams, vb)
-				s.m.streamEnded(key, vb, s.now)
+				s.m.handleStreamEnded(key, vb, s.now)
 			}
 		})
 	}, replicationUp)
 }
 
-func (s *site) outcome(err error) {
+func (s *managerSim) outcome(err error) {
 	if len(s.outcomes) == 0 {
 		return
 	}
@@ -565,7 +565,7 @@ func (s *site) outcome(err error) {
 }
 
 // settle lets all pending operations succeed.
-func (s *site) settle() {
+func (s *managerSim) settle() {
 	for range 60 {
 		for _, key := range slices.SortedFunc(maps.Keys(s.replications), compareKeys) {
 			r := s.replications[key]
@@ -573,17 +573,17 @@ func (s *site) settle() {
 				switch r.phase {
 				case replicationStarting:
 					r.phase = replicationConnecting
-					s.m.replicationStarted(key)
+					s.m.handleReplicationStarted(key)
 				case replicationConnecting:
 					r.phase = replicationUp
 					r.incarnation++
-					s.fenced(key, r.incarnation-1)
+					s.completeFence(key, r.incarnation-1)
 					s.m.replicationIsUp(key, r.incarnation, s.now)
 				case replicationStopping:
 					s.fail(r, ErrShut, r.incarnation)
-					s.gone(key)
+					s.endReplication(key)
 					s.drop(key)
-					s.m.replicationStopped(key, nil, s.now)
+					s.m.handleReplicationStopped(key, nil, s.now)
 				case replicationUp, replicationDown:
 				}
 			})
@@ -601,7 +601,7 @@ func (s *site) settle() {
 }
 
 // end checks the end of a run: every call is answered, lost streams are back, and after a shut nothing is left.
-func (s *site) end() {
+func (s *managerSim) end() {
 	s.m.suspended = false
 	s.settle()
 	if !s.prepared {
@@ -613,7 +613,7 @@ func (s *site) end() {
 	for _, owner := range []string{"move", "janitor"} {
 		s.ids++
 		s.waiting[s.ids] = true
-		maps.DeleteFunc(s.owners, func(_ uint16, o siteOwner) bool { return o.name == owner })
+		maps.DeleteFunc(s.owners, func(_ uint16, o simOwner) bool { return o.name == owner })
 		s.event(func() { s.m.release(s.ids, s.m.epoch, owner) })
 	}
 	s.settle()
@@ -628,7 +628,7 @@ func (s *site) end() {
 	s.event(func() { s.m.shut(s.ids, s.now) })
 	for _, key := range slices.SortedFunc(maps.Keys(s.replications), compareKeys) {
 		if r := s.replications[key]; r.phase == replicationStarting && rapid.Bool().Draw(s.t, "hasty") {
-			s.news(key, r)
+			s.takeEvents(key, r)
 		}
 	}
 	s.settle()
@@ -642,7 +642,7 @@ func (s *site) end() {
 func TestManagerWithRandomEventSequences(t *testing.T) {
 	long.Only(t)
 	rapid.Check(t, func(t *rapid.T) {
-		s := newSite(t)
+		s := newManagerSim(t)
 		s.prepare(1)
 		s.outcome(nil)
 		t.Repeat(map[string]func(*rapid.T){
@@ -671,7 +671,7 @@ func TestManagerWithRandomEventSequences(t *testing.T) {
 					return &StreamStatusError{Op: mcbp.OpDCPAddStream, VB: vb, Status: status}
 				})
 			},
-			"end": func(*rapid.T) { s.ended() },
+			"end": func(*rapid.T) { s.endStream() },
 			"outcome": func(t *rapid.T) {
 				s.outcome(rapid.SampledFrom([]error{nil, nil, errGaveUp}).Draw(t, "err"))
 			},

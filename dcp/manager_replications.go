@@ -28,7 +28,7 @@ var replicationPhaseNames = [...]string{"starting", "connecting", "up", "stoppin
 
 func (p replicationPhase) String() string { return replicationPhaseNames[p] }
 
-// replicationState is what the manager knows about one replication.
+// replicationState is the manager's view of one replication.
 type replicationState struct {
 	key         replicationKey
 	phase       replicationPhase
@@ -40,7 +40,7 @@ type replicationState struct {
 	// upAs is the last incarnation that came up, and upSince when it did.
 	upAs    uint64
 	upSince time.Time
-	// admits means that the producer has said that it lets clients in, since the connections came up. asked identifies the last query to the producer; the
+	// admits means that the producer has said that it admits clients, since the connections came up. asked identifies the last query to the producer; the
 	// next one is due at askAt.
 	admits bool
 	asked  callID
@@ -81,8 +81,8 @@ const (
 	idleLimit = 30 * time.Second
 )
 
-// runs reports whether the replication has a replicator to talk to.
-func (s *replicationState) runs() bool {
+// isRunning reports whether the replication has a replicator to talk to.
+func (s *replicationState) isRunning() bool {
 	return s != nil && (s.phase == replicationConnecting || s.phase == replicationUp)
 }
 
@@ -108,9 +108,9 @@ func (m *managerMachine) startReplication(s *replicationState) {
 	m.emit(startReplication{key: s.key})
 }
 
-// replicationStarted says that a replication's supervisor is running. If it could not start, replicationGone is called
+// handleReplicationStarted says that a replication's supervisor is running. If it could not start, handleReplicationGone is called
 // instead.
-func (m *managerMachine) replicationStarted(key replicationKey) {
+func (m *managerMachine) handleReplicationStarted(key replicationKey) {
 	s, ok := m.replications[key]
 	switch {
 	case !ok || s.phase != replicationStarting:
@@ -159,15 +159,15 @@ func (m *managerMachine) replicationIsUp(key replicationKey, incarnation uint64,
 	if incarnation > s.outdatedTo {
 		s.outdated = false
 	}
-	m.rebuilt(key)
+	m.handleRebuilt(key)
 	m.releaseHeld(s)
-	m.opened(key, incarnation)
+	m.handleOpened(key, incarnation)
 	m.fenceAll()
 	m.reconcile(now)
 }
 
-// replicationCrashed forgets the replication's streams and quarantines the vbuckets that the reason names.
-func (m *managerMachine) replicationCrashed(key replicationKey, incarnation uint64, reason error, named []uint16, now time.Time) {
+// handleReplicationCrashed forgets the replication's streams and quarantines the vbuckets that the reason names.
+func (m *managerMachine) handleReplicationCrashed(key replicationKey, incarnation uint64, reason error, named []uint16, now time.Time) {
 	s := m.replicationAt(key, incarnation)
 	if s == nil {
 		return
@@ -176,13 +176,13 @@ func (m *managerMachine) replicationCrashed(key replicationKey, incarnation uint
 	m.releaseHeld(s)
 	m.fenceAll()
 	m.forgetComparisons(key)
-	m.lostStreams(key, now)
+	m.forgetStreams(key, now)
 	m.quarantine(key, named, now)
 	m.countDisconnect(s, reason, now)
 }
 
-// replicationGone says that a replication's supervisor has ended unexpectedly or could not start.
-func (m *managerMachine) replicationGone(key replicationKey, reason error, now time.Time) {
+// handleReplicationGone says that a replication's supervisor has ended unexpectedly or could not start.
+func (m *managerMachine) handleReplicationGone(key replicationKey, reason error, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || s.phase == replicationDown || s.phase == replicationStopping {
 		return
@@ -195,11 +195,11 @@ func (m *managerMachine) replicationGone(key replicationKey, reason error, now t
 	s.phase, s.downSince, s.retryAt = replicationDown, now, now.Add(m.pause(s.giveUps, firstReplicationRetry))
 	s.giveUps++
 	s.incarnation, s.upAs, s.disconnects = 0, 0, 0
-	m.rebuilt(key)
+	m.handleRebuilt(key)
 	m.forgetIncarnations(key)
 	m.forgetComparisons(key)
-	m.lostStreams(key, now)
-	m.ended(s, reason, now)
+	m.forgetStreams(key, now)
+	m.releaseWaiting(s, reason, now)
 	if m.stop.asked {
 		delete(m.replications, key)
 		m.replicationShut(nil)
@@ -209,38 +209,38 @@ func (m *managerMachine) replicationGone(key replicationKey, reason error, now t
 // causeOf returns why a replication ended or its replicator doesn't answer. Processes that are taken down because the
 // replication gave up only say "shutdown"; the last crash of the connections is the real cause.
 func (m *managerMachine) causeOf(key replicationKey, reason error) error {
-	if s, ok := m.replications[key]; ok && s.lastErr != nil && (planned(reason) || errors.Is(reason, actors.NoProcess)) {
+	if s, ok := m.replications[key]; ok && s.lastErr != nil && (isPlannedExit(reason) || errors.Is(reason, actors.NoProcess)) {
 		reason = s.lastErr
 	}
 	return m.replicationOf(key).wrap(reason)
 }
 
-// planned reports whether a process was asked to end, given its exit reason or the error of a call to it.
-func planned(err error) bool {
-	return (errors.Is(err, actors.Shutdown) || errors.Is(err, actors.Normal)) && !is[*actors.PanicError](err)
+// isPlannedExit reports whether a process was asked to end, given its exit reason or the error of a call to it.
+func isPlannedExit(err error) bool {
+	return (errors.Is(err, actors.Shutdown) || errors.Is(err, actors.Normal)) && !hasErrorType[*actors.PanicError](err)
 }
 
 // stopReplication stops a running replication. Its replicator answers the calls in progress.
 func (m *managerMachine) stopReplication(s *replicationState) {
 	s.phase = replicationStopping
-	m.rebuilt(s.key)
+	m.handleRebuilt(s.key)
 	m.emit(stopReplication{key: s.key, urgent: m.stop.asked || s.suspected != nil})
 }
 
-// replicationStopped says that a replication has stopped as requested. It is restarted if it is needed again, after its
+// handleReplicationStopped says that a replication has stopped as requested. It is restarted if it is needed again, after its
 // pause if it has one.
-func (m *managerMachine) replicationStopped(key replicationKey, err error, now time.Time) {
+func (m *managerMachine) handleReplicationStopped(key replicationKey, err error, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || s.phase != replicationStopping {
 		return
 	}
 	s.incarnation, s.upAs = 0, 0
 	m.forgetIncarnations(key)
-	m.lostStreams(key, now)
+	m.forgetStreams(key, now)
 	switch {
 	case m.stop.asked:
 		delete(m.replications, key)
-		m.ended(s, ErrShut, now)
+		m.releaseWaiting(s, ErrShut, now)
 		m.replicationShut(m.replicationOf(key).wrap(err))
 	case s.suspected != nil:
 		s.phase, s.downSince, s.retryAt = replicationDown, now, now.Add(rivalPause)
@@ -252,8 +252,8 @@ func (m *managerMachine) replicationStopped(key replicationKey, err error, now t
 	}
 }
 
-// ended fails or redirects what was waiting for a replication that won't run soon.
-func (m *managerMachine) ended(s *replicationState, err error, now time.Time) {
+// releaseWaiting fails or redirects what was waiting for a replication that won't run soon.
+func (m *managerMachine) releaseWaiting(s *replicationState, err error, now time.Time) {
 	m.fenceByName(s)
 	m.failHeld(s, err, now)
 }
@@ -263,7 +263,7 @@ func (m *managerMachine) failHeld(s *replicationState, err error, now time.Time)
 	held := s.held
 	s.held = nil
 	for _, call := range held {
-		m.replicatorAnswered(call.id, nil, m.replicationOf(s.key).wrap(err), 0, now)
+		m.handleReplicatorAnswer(call.id, nil, m.replicationOf(s.key).wrap(err), 0, now)
 	}
 }
 
@@ -292,14 +292,14 @@ func (m *managerMachine) tick(now time.Time) {
 				s.findingRival = true
 				m.emit(findRival{key: s.key, node: s.suspected.Node})
 			}
-		case s.rested(now) && needed:
+		case s.canRestart(now) && needed:
 			m.startReplication(s)
 		case s.phase == replicationDown && now.Sub(s.retryAt) >= idleLimit:
 			// The entry is kept until now because it has the length of the backoff.
 			delete(m.replications, s.key)
 		case needed:
 			s.idleSince = time.Time{}
-		case !s.runs():
+		case !s.isRunning():
 		case s.idleSince.IsZero():
 			s.idleSince = now
 		case now.Sub(s.idleSince) >= idleLimit:
@@ -321,14 +321,14 @@ func (m *managerMachine) atRest() bool {
 	return len(m.out)+len(m.lost)+len(m.prepares)+len(m.sent) == 0
 }
 
-// rested reports whether a replication that is down may be restarted.
-func (s *replicationState) rested(now time.Time) bool {
+// canRestart reports whether a replication that is down may be restarted.
+func (s *replicationState) canRestart(now time.Time) bool {
 	return s.phase == replicationDown && s.suspected == nil && !now.Before(s.retryAt)
 }
 
-// hurry cuts the pause of a replication that gave up to one second, because a caller is waiting. Longer pauses are for
+// shortenBackoff cuts the pause of a replication that gave up to one second, because a caller is waiting. Longer pauses are for
 // the manager's own attempts.
-func (s *replicationState) hurry() {
+func (s *replicationState) shortenBackoff() {
 	if soon := s.downSince.Add(firstReplicationRetry); s.phase == replicationDown && s.suspected == nil && soon.Before(s.retryAt) {
 		s.retryAt = soon
 	}
@@ -336,7 +336,7 @@ func (s *replicationState) hurry() {
 
 // wake restarts a replication whose pause is over, if it is needed.
 func (m *managerMachine) wake(s *replicationState, now time.Time) {
-	if s.rested(now) && (s.backlog > 0 || m.neededReplications()[s.key]) {
+	if s.canRestart(now) && (s.backlog > 0 || m.neededReplications()[s.key]) {
 		m.startReplication(s)
 	}
 }
@@ -384,7 +384,7 @@ func (m *managerMachine) replicationsOf(include func(*replica) bool) map[replica
 func (m *managerMachine) stopIdleReplications() {
 	reasons := m.neededReplications()
 	for _, s := range m.sortedReplications() {
-		if !reasons[s.key] && s.backlog == 0 && s.runs() && !s.refusing {
+		if !reasons[s.key] && s.backlog == 0 && s.isRunning() && !s.refusing {
 			m.stopReplication(s)
 		}
 	}
@@ -414,11 +414,11 @@ func (m *managerMachine) shut(id callID, now time.Time) {
 		m.answerPrepares(ErrShut)
 		for _, s := range m.sortedReplications() {
 			switch {
-			case s.runs():
+			case s.isRunning():
 				m.stopReplication(s)
 			case s.phase == replicationDown:
 				delete(m.replications, s.key)
-				m.ended(s, ErrShut, now)
+				m.releaseWaiting(s, ErrShut, now)
 			}
 		}
 	}
@@ -480,23 +480,23 @@ func (m *managerMachine) rebuildOutdated() {
 	}
 }
 
-// rebuilt says that a replication's connections are no longer being replaced.
-func (m *managerMachine) rebuilt(key replicationKey) {
+// handleRebuilt says that a replication's connections are no longer being replaced.
+func (m *managerMachine) handleRebuilt(key replicationKey) {
 	if m.rebuilding == key {
 		m.rebuilding = replicationKey{}
 	}
 }
 
-// addressChanged replaces connections to an address that is no longer the producer's, even if they are in use.
-func (m *managerMachine) addressChanged(key replicationKey) {
+// handleAddressChanged replaces connections to an address that is no longer the producer's, even if they are in use.
+func (m *managerMachine) handleAddressChanged(key replicationKey) {
 	if s, ok := m.replications[key]; ok && s.phase == replicationUp && s.redialed != s.incarnation {
 		s.redialed = s.incarnation
 		m.emit(reconnect{key: key})
 	}
 }
 
-// with calls f for each replication with a node, and says which end the node is.
-func (m *managerMachine) with(node string, f func(s *replicationState, role string)) {
+// forEachWithNode calls f for each replication with a node, and says which end the node is.
+func (m *managerMachine) forEachWithNode(node string, f func(s *replicationState, role string)) {
 	for _, s := range m.sortedReplications() {
 		switch node {
 		case m.consumer:
@@ -507,18 +507,18 @@ func (m *managerMachine) with(node string, f func(s *replicationState, role stri
 	}
 }
 
-// silent closes the connections with a node that no longer answers.
-func (m *managerMachine) silent(node string, reason error) {
-	m.with(node, func(s *replicationState, role string) {
-		if s.runs() {
+// handleSilentNode closes the connections with a node that no longer answers.
+func (m *managerMachine) handleSilentNode(node string, reason error) {
+	m.forEachWithNode(node, func(s *replicationState, role string) {
+		if s.isRunning() {
 			m.emit(disconnect{s.key, &CrashError{Role: role, Err: &SocketClosedError{Err: reason}}})
 		}
 	})
 }
 
-// returned retries the work that was waiting for a node that can be reached again. Vbuckets that crashed a connection stay
+// handleNodeReturn retries the work that was waiting for a node that can be reached again. Vbuckets that crashed a connection stay
 // quarantined, but are tried soon.
-func (m *managerMachine) returned(node string, now time.Time) {
+func (m *managerMachine) handleNodeReturn(node string, now time.Time) {
 	if m.stop.asked {
 		return
 	}
@@ -527,9 +527,9 @@ func (m *managerMachine) returned(node string, now time.Time) {
 			r.notBefore = now
 		}
 	}
-	m.with(node, func(s *replicationState, role string) {
+	m.forEachWithNode(node, func(s *replicationState, role string) {
 		switch {
-		case s.runs():
+		case s.isRunning():
 			m.emit(retryNow{s.key, role})
 		case s.phase == replicationDown && s.suspected == nil && s.refused == nil:
 			s.giveUps, s.retryAt = 0, now
@@ -593,9 +593,9 @@ func (m *managerMachine) searchForeign(now time.Time) {
 	m.emit(nukeForeign{ours: ours})
 }
 
-// foreignNuked handles the outcome of a nukeForeign. If no foreign connection was found, one of our own must hold the
+// handleForeignNuked handles the outcome of a nukeForeign. If no foreign connection was found, one of our own must hold the
 // stream, and is replaced when it is quiet. Either way, the vbucket is tried again.
-func (m *managerMachine) foreignNuked(ended int, err error, now time.Time) {
+func (m *managerMachine) handleForeignNuked(ended int, err error, now time.Time) {
 	m.foreignSearch.asked = false
 	for _, r := range m.sortedReplicas() {
 		if !r.blocked {
@@ -606,7 +606,7 @@ func (m *managerMachine) foreignNuked(ended int, err error, now time.Time) {
 			r.notBefore = time.Time{}
 			continue
 		}
-		if s, ok := m.replications[m.key(r.desired, r.vb)]; ok && err == nil && m.missing(r) {
+		if s, ok := m.replications[m.key(r.desired, r.vb)]; ok && err == nil && m.needsRestore(r) {
 			s.outdated, s.outdatedTo = true, s.incarnation
 		}
 		m.postpone(r, now)
@@ -637,9 +637,9 @@ func (m *managerMachine) countDisconnect(s *replicationState, reason error, now 
 	m.stopReplication(s)
 }
 
-// rivalFound says whether the peer has a connection with the replication's name while we have none. If so, the
+// handleRivalCheck says whether the peer has a connection with the replication's name while we have none. If so, the
 // replication stays down for a long time. Otherwise it restarts: at once the first time, later after a pause.
-func (m *managerMachine) rivalFound(key replicationKey, found bool, now time.Time) {
+func (m *managerMachine) handleRivalCheck(key replicationKey, found bool, now time.Time) {
 	s, ok := m.replications[key]
 	if !ok || !s.findingRival {
 		return
@@ -651,7 +651,7 @@ func (m *managerMachine) rivalFound(key replicationKey, found bool, now time.Tim
 		s.retryAt = now.Add(m.pause(s.giveUps, firstReplicationRetry) - rivalPause + m.jitter(rivalPause))
 		s.giveUps++
 		if len(s.held) > 0 {
-			s.hurry()
+			s.shortenBackoff()
 		}
 		m.wake(s, now)
 		return
@@ -660,5 +660,5 @@ func (m *managerMachine) rivalFound(key replicationKey, found bool, now time.Tim
 	s.lastErr, s.retryAt = s.refused, now.Add(m.pause(s.inUse, firstInUseRetry))
 	s.inUse++
 	m.emit(publishManager{ReplicationGaveUp{Link: m.replicationOf(key), Reason: s.refused, At: now}})
-	m.ended(s, s.refused, now)
+	m.releaseWaiting(s, s.refused, now)
 }

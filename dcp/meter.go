@@ -78,8 +78,8 @@ func (d *durations) add(other durations) {
 	d.sum += other.sum
 }
 
-// starts says that the replication is starting, for the first time or again.
-func (r *replicationMeter) starts() {
+// recordStart says that the replication is starting, for the first time or again.
+func (r *replicationMeter) recordStart() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.state = meterConnecting
@@ -91,23 +91,23 @@ func (r *replicationMeter) event(event Event) {
 	defer r.mu.Unlock()
 	switch e := event.(type) {
 	case ConsumerStarted:
-		r.lost(meterConnecting)
+		r.recordLoss(meterConnecting)
 	case ReplicationUp:
 		r.enter(meterUp)
 	case ReplicationCrashed:
-		r.lost(meterConnecting)
+		r.recordLoss(meterConnecting)
 		r.restarts[restartWord(e.Reason)]++
 	case ReplicationFenced:
-		r.lost(meterConnecting)
+		r.recordLoss(meterConnecting)
 		r.restarts[restartWord(ErrFenced)]++
 	case ReplicationGaveUp:
-		r.lost(meterDown)
+		r.recordLoss(meterDown)
 		r.giveUps[giveUpWord(e.Reason)]++
 	}
 }
 
-// lost forgets the streams of lost connections. The caller must hold the lock.
-func (r *replicationMeter) lost(state meterState) {
+// recordLoss forgets the streams of lost connections. The caller must hold the lock.
+func (r *replicationMeter) recordLoss(state meterState) {
 	r.enter(state)
 	r.streams = [streamStates]int{}
 	clear(r.began)
@@ -121,15 +121,15 @@ func (r *replicationMeter) enter(state meterState) {
 	}
 }
 
-// refused counts a failed attempt to open a connection.
-func (r *replicationMeter) refused(role string, err error) {
+// recordConnectFailure counts a failed attempt to open a connection.
+func (r *replicationMeter) recordConnectFailure(role string, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.refusals[refusal{role: role, step: stepWord(err)}]++
 }
 
-// changed follows the state of a vbucket.
-func (r *replicationMeter) changed(now time.Time, vb uint16, from, to streamState) {
+// recordTransition follows the state of a vbucket.
+func (r *replicationMeter) recordTransition(now time.Time, vb uint16, from, to streamState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if from != streamNone && r.streams[from] == 0 {
@@ -146,8 +146,8 @@ func (r *replicationMeter) changed(now time.Time, vb uint16, from, to streamStat
 	}
 }
 
-// ended counts a STREAM_END, which may be malformed. See vbucket.endOf.
-func (r *replicationMeter) ended(f mcbp.Frame, of string) {
+// recordStreamEnd counts a STREAM_END, which may be malformed. See vbucket.endOf.
+func (r *replicationMeter) recordStreamEnd(f mcbp.Frame, of string) {
 	status := wordOther
 	if extras := f.Extras(); len(extras) == 4 {
 		status = endWord(mcbp.EndReason(binary.BigEndian.Uint32(extras)))
@@ -163,21 +163,21 @@ const wordOther = "other"
 // restartWord returns the label for the reason of a restart.
 func restartWord(reason error) string {
 	switch {
-	case is[*UnexpectedStreamEnd](reason):
+	case hasErrorType[*UnexpectedStreamEnd](reason):
 		return "unexpected_stream_end"
-	case is[*AddStreamTimeout](reason):
+	case hasErrorType[*AddStreamTimeout](reason):
 		return "add_stream_timeout"
-	case is[*CloseStreamTimeout](reason):
+	case hasErrorType[*CloseStreamTimeout](reason):
 		return "close_stream_timeout"
-	case is[*TakeoverTimeout](reason):
+	case hasErrorType[*TakeoverTimeout](reason):
 		return "takeover_timeout"
-	case is[*UnknownOpaque](reason):
+	case hasErrorType[*UnknownOpaque](reason):
 		return "unknown_opaque"
-	case is[*MalformedFrame](reason), is[*mcbp.MalformedError](reason):
+	case hasErrorType[*MalformedFrame](reason), hasErrorType[*mcbp.MalformedError](reason):
 		return "malformed_frame"
-	case is[*FeatureMismatch](reason):
+	case hasErrorType[*FeatureMismatch](reason):
 		return "feature_mismatch"
-	case is[*actors.PanicError](reason):
+	case hasErrorType[*actors.PanicError](reason):
 		return "panic"
 	case errors.Is(reason, relay.ErrStalled):
 		return "peer_stalled"
@@ -196,9 +196,9 @@ func restartWord(reason error) string {
 // giveUpWord returns the label for the reason why a replication gave up.
 func giveUpWord(reason error) string {
 	switch {
-	case is[*NameInUseError](reason):
+	case hasErrorType[*NameInUseError](reason):
 		return "name_in_use"
-	case is[*supervisor.GaveUpError](reason):
+	case hasErrorType[*supervisor.GaveUpError](reason):
 		return "restart_intensity"
 	}
 	return wordOther
@@ -227,8 +227,8 @@ func endWord(reason mcbp.EndReason) string {
 	return strings.ReplaceAll(reason.String(), " ", "_")
 }
 
-// is reports whether the chain has an error of this type.
-func is[E error](err error) bool {
+// hasErrorType reports whether the chain has an error of this type.
+func hasErrorType[E error](err error) bool {
 	var e E
 	return errors.As(err, &e)
 }

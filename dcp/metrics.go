@@ -250,13 +250,13 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 
 // scrape adds up the counters of all managers, because several may use the same labels.
 type scrape struct {
-	figures map[figureKey]float64
-	pairs   map[pairKey]pairUp
-	setups  map[[2]string]*durations
+	values map[seriesKey]float64
+	pairs  map[pairKey]pairUp
+	setups map[[2]string]*durations
 }
 
-// figureKey is a metric with its label values.
-type figureKey struct {
+// seriesKey is a metric with its label values.
+type seriesKey struct {
 	desc   *prometheus.Desc
 	labels [5]string
 }
@@ -267,13 +267,13 @@ type (
 )
 
 func newScrape() *scrape {
-	return &scrape{figures: map[figureKey]float64{}, pairs: map[pairKey]pairUp{}, setups: map[[2]string]*durations{}}
+	return &scrape{values: map[seriesKey]float64{}, pairs: map[pairKey]pairUp{}, setups: map[[2]string]*durations{}}
 }
 
 func (s *scrape) add(desc *prometheus.Desc, value float64, labels ...string) {
-	key := figureKey{desc: desc}
+	key := seriesKey{desc: desc}
 	copy(key.labels[:], labels)
-	s.figures[key] += value
+	s.values[key] += value
 }
 
 // collect adds the counters of one manager.
@@ -290,22 +290,22 @@ func (m *metrics) collect(s *scrape) {
 		s.setups[at] = all
 	}
 	all.add(m.setup)
-	there := map[string]bool{}
+	present := map[string]bool{}
 	for key, r := range m.replications {
-		there[key.producer] = true
+		present[key.producer] = true
 		pair := pairKey{bucket: m.bucket, consumer: m.consumer, producer: label(key.producer)}
 		all.add(r.collect(s, pair))
-		s.carried(pair, m.traffic.stats(key))
+		s.addTraffic(pair, m.traffic.stats(key))
 	}
 	for _, producer := range m.expected {
-		if pair := (pairKey{bucket: m.bucket, consumer: m.consumer, producer: label(producer)}); !there[producer] {
+		if pair := (pairKey{bucket: m.bucket, consumer: m.consumer, producer: label(producer)}); !present[producer] {
 			s.pairs[pair] = pairUp{replications: s.pairs[pair].replications + 1, up: s.pairs[pair].up}
 		}
 	}
 }
 
-// carried adds what was read from the two nodes of a replication.
-func (s *scrape) carried(pair pairKey, read relay.Stats) {
+// addTraffic adds what was read from the two nodes of a replication.
+func (s *scrape) addTraffic(pair pairKey, read relay.Stats) {
 	for direction, t := range map[string]relay.Traffic{"consumer_to_producer": read.FromConsumer, "producer_to_consumer": read.FromProducer} {
 		s.add(bytesDesc, float64(t.Bytes), pair.bucket, pair.consumer, pair.producer, direction)
 		s.add(framesDesc, float64(t.Frames), pair.bucket, pair.consumer, pair.producer, direction)
@@ -366,7 +366,7 @@ func (s *scrape) emit(out chan<- prometheus.Metric) {
 		}
 		s.add(replicationUpDesc, up, pair.bucket, pair.consumer, pair.producer)
 	}
-	for key, value := range s.figures {
+	for key, value := range s.values {
 		of := kinds[key.desc]
 		out <- prometheus.MustNewConstMetric(key.desc, of.kind, value, key.labels[:of.labels]...)
 	}

@@ -134,14 +134,14 @@ func TestTheSameLabelsAreAddedUp(t *testing.T) {
 		for conn := range 3 {
 			r := m.replication(replicationKey{producer: "n0", conn: conn})
 			r.event(ReplicationUp{})
-			r.changed(time.Unix(0, 0), 1, streamNone, streamAdding)
-			r.changed(time.Unix(2, 0), 1, streamAdding, streamLive)
-			r.changed(time.Unix(3, 0), 2, streamNone, streamAdding)
-			r.changed(time.Unix(4, 0), 2, streamAdding, streamNone) // refused
+			r.recordTransition(time.Unix(0, 0), 1, streamNone, streamAdding)
+			r.recordTransition(time.Unix(2, 0), 1, streamAdding, streamLive)
+			r.recordTransition(time.Unix(3, 0), 2, streamNone, streamAdding)
+			r.recordTransition(time.Unix(4, 0), 2, streamAdding, streamNone) // refused
 		}
 		down := m.replication(replicationKey{producer: "n2"})
 		down.event(ReplicationUp{})
-		down.changed(time.Unix(0, 0), 1, streamNone, streamTakeover)
+		down.recordTransition(time.Unix(0, 0), 1, streamNone, streamTakeover)
 		down.event(ReplicationGaveUp{Reason: &NameInUseError{}})
 	}
 	requireSeries(t, registry, `
@@ -203,10 +203,10 @@ func TestNoSeriesIsPerVBucket(t *testing.T) {
 	feed := func(vbs uint16) {
 		r := m.replication(replicationKey{producer: "n0"})
 		for vb := range vbs {
-			r.changed(time.Unix(0, 0), vb, streamNone, streamAdding)
-			r.ended(endFrame(vb, streamOpaque(uint32(vb)), mcbp.EndReason(100+vb)), "adding")
+			r.recordTransition(time.Unix(0, 0), vb, streamNone, streamAdding)
+			r.recordStreamEnd(endFrame(vb, streamOpaque(uint32(vb)), mcbp.EndReason(100+vb)), "adding")
 			r.event(ReplicationCrashed{Reason: &UnexpectedStreamEnd{VB: vb}})
-			r.refused(RoleConsumer, fmt.Errorf("vb %d", vb))
+			r.recordConnectFailure(RoleConsumer, fmt.Errorf("vb %d", vb))
 		}
 	}
 	feed(1)
@@ -219,19 +219,19 @@ func TestNoSeriesIsPerVBucket(t *testing.T) {
 	assert.Empty(t, m.replication(replicationKey{producer: "n0"}).began, "what a crash took is not remembered")
 }
 
-// The replicator may hear of a crash before the other connection does, which carries on until it is shut down.
+// The replicator may learn of a crash before the other connection does, which carries on until it is shut down.
 func TestWhatHappensToALostStreamIsNotCounted(t *testing.T) {
 	m := newMetrics(prometheus.NewRegistry(), "orders", "n1", newTraffic())
 	r := m.replication(replicationKey{producer: "n0"})
-	r.changed(flightStart, 1, streamNone, streamAdding)
-	r.changed(flightStart, 2, streamNone, streamAdding)
-	r.changed(flightStart, 2, streamAdding, streamLive)
+	r.recordTransition(flightStart, 1, streamNone, streamAdding)
+	r.recordTransition(flightStart, 2, streamNone, streamAdding)
+	r.recordTransition(flightStart, 2, streamAdding, streamLive)
 	r.event(ReplicationCrashed{Reason: ErrSocketClosed})
-	r.changed(flightStart, 1, streamAdding, streamLive)
-	r.changed(flightStart, 2, streamLive, streamNone)
+	r.recordTransition(flightStart, 1, streamAdding, streamLive)
+	r.recordTransition(flightStart, 2, streamLive, streamNone)
 	s := newScrape()
 	m.collect(s)
-	for key, figure := range s.figures {
+	for key, figure := range s.values {
 		if key.desc == streamsDesc {
 			assert.Zero(t, figure, "%v", key.labels)
 		}
@@ -246,8 +246,8 @@ func TestMetricsFollowNamingConventions(t *testing.T) {
 	r := m.replication(replicationKey{producer: "n\xc3\x28"})
 	r.event(ReplicationFenced{})
 	r.event(ReplicationGaveUp{})
-	r.refused(RoleProducer, io.EOF)
-	r.ended((&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd}).Frame(), "unknown")
+	r.recordConnectFailure(RoleProducer, io.EOF)
+	r.recordStreamEnd((&mcbp.Packet{Opcode: mcbp.OpDCPStreamEnd}).Frame(), "unknown")
 	problems, err := testutil.GatherAndLint(registry)
 	require.NoError(t, err)
 	assert.Empty(t, problems)
@@ -271,33 +271,33 @@ func TestMetricRegistrationFails(t *testing.T) {
 	assert.Empty(t, sys.Processes())
 }
 
-// keeper never unregisters anything.
-type keeper struct{ prometheus.Registerer }
+// stickyRegisterer never unregisters anything.
+type stickyRegisterer struct{ prometheus.Registerer }
 
-func (keeper) Unregister(prometheus.Collector) bool { return true }
+func (stickyRegisterer) Unregister(prometheus.Collector) bool { return true }
 
 func TestMetricUnregistrationFails(t *testing.T) {
-	registerer := keeper{prometheus.NewRegistry()}
+	registerer := stickyRegisterer{prometheus.NewRegistry()}
 	_, end := joined(t, registerer, "orders", "n1")
 	end()
 	var refused *MetricsError
 	require.ErrorAs(t, newMetrics(registerer, "orders", "n1", newTraffic()).register(t.Context()), &refused)
 }
 
-// slow unregisters only when allowed to.
-type slow struct {
+// slowRegisterer unregisters only when allowed to.
+type slowRegisterer struct {
 	prometheus.Registerer
 	may chan struct{}
 }
 
-func (s slow) Unregister(c prometheus.Collector) bool {
+func (s slowRegisterer) Unregister(c prometheus.Collector) bool {
 	<-s.may
 	return s.Registerer.Unregister(c)
 }
 
 func TestStopWaitsUntilTheMetricsAreGone(t *testing.T) {
 	registry := prometheus.NewRegistry()
-	registerer := slow{registry, make(chan struct{})}
+	registerer := slowRegisterer{registry, make(chan struct{})}
 	sys := actors.NewSystem(actors.Options{})
 	defer func() { assert.NoError(t, sys.Close(context.Background())) }()
 	m, err := Start(t.Context(), Options{
@@ -341,7 +341,7 @@ func TestAFailedReplicationStaysDownDespiteLateEvents(t *testing.T) {
 		assert.Equal(t, meterDown, r.state, "%T", late)
 	}
 	assert.Equal(t, map[string]uint64{"socket_closed": 1, "fenced": 1}, r.restarts)
-	r.starts()
+	r.recordStart()
 	assert.Equal(t, meterConnecting, r.state)
 	r.event(ReplicationUp{})
 	assert.Equal(t, meterUp, r.state)
@@ -356,7 +356,7 @@ func TestAReplicationCountsAsDownWhileItsNameIsInUse(t *testing.T) {
 			shearpin_replication_connections{bucket="orders",consumer="n1",state="up"} %d
 		`, connecting, down, up), "shearpin_replication_connections")
 	}
-	onStage(t, func(s *stage) { s.metrics = registry }, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.metrics = registry }, func(s *scriptedCluster) {
 		s.up(0)
 		for range nameInUseDisconnects - 1 {
 			_ = s.p.raw.Close()

@@ -29,11 +29,11 @@ type cooldown struct {
 	since time.Time
 }
 
-// opaqueFate is the state of an opaque.
-type opaqueFate uint8
+// opaqueStatus is the state of an opaque.
+type opaqueStatus uint8
 
 const (
-	opaqueNeverIssued opaqueFate = iota
+	opaqueNeverIssued opaqueStatus = iota
 	opaqueOutstanding
 	opaqueRetired
 )
@@ -44,7 +44,7 @@ func newOpaqueTable[R any]() opaqueTable[R] {
 
 // issue returns the next free opaque, or false if there is none. Opaques become free some time after their answer.
 func (t *opaqueTable[R]) issue(request R, now time.Time) (mcbp.Opaque, bool) {
-	if !t.room(1, now) {
+	if !t.hasRoom(1, now) {
 		return mcbp.Opaque{}, false
 	}
 	for {
@@ -63,14 +63,14 @@ func (t *opaqueTable[R]) issue(request R, now time.Time) (mcbp.Opaque, bool) {
 	}
 }
 
-// room reports whether n opaques can be issued now. It is cheap, because many operations may ask while none is free.
-func (t *opaqueTable[R]) room(n int, now time.Time) bool {
+// hasRoom reports whether n opaques can be issued now. It is cheap, because many operations may ask while none is free.
+func (t *opaqueTable[R]) hasRoom(n int, now time.Time) bool {
 	t.wake(now)
 	return len(t.outstanding)+n <= maxOutstanding && len(t.outstanding)+len(t.coolingDown)+n <= 1<<16
 }
 
 // lookup finds the request with this opaque, if it is outstanding.
-func (t *opaqueTable[R]) lookup(o mcbp.Opaque) (request R, fate opaqueFate) {
+func (t *opaqueTable[R]) lookup(o mcbp.Opaque) (request R, fate opaqueStatus) {
 	value, ours := decodeOpaque(o)
 	if !ours {
 		return request, opaqueNeverIssued

@@ -19,7 +19,7 @@ import (
 )
 
 // processes plays the nodes around a manager with all its processes: n0 and n2 are producers, n1 is the consumer. Time is
-// virtual. Each event of a story is repeated in the output, followed by what has happened when everything has come to rest.
+// virtual. Each event of a story is repeated in the output, followed by what has happened when everything is idle.
 //
 //	up VB...                            opens streams from n0 quietly
 //	apply VB=NODE...|takeover VB|fence VB|shut|stop   a call; "VB=" closes
@@ -30,7 +30,7 @@ import (
 //	NODE refuses OPCODE: STATUS         from now on, until it "recovers OPCODE"
 type processes struct {
 	*player
-	s     *stage
+	s     *scriptedCluster
 	ends  []*nodeEnd
 	calls []<-chan error
 	quiet bool
@@ -44,7 +44,7 @@ type nodeEnd struct {
 	closed bool
 }
 
-func (e *nodeEnd) gone() bool {
+func (e *nodeEnd) isGone() bool {
 	select {
 	case _, open := <-e.frames:
 		return !open
@@ -54,7 +54,7 @@ func (e *nodeEnd) gone() bool {
 }
 
 func playProcesses(player *player, lines []string) {
-	onStage(player.t, func(s *stage) { s.jitter = func(time.Duration) time.Duration { return 0 } }, func(s *stage) {
+	withScriptedCluster(player.t, func(s *scriptedCluster) { s.jitter = func(time.Duration) time.Duration { return 0 } }, func(s *scriptedCluster) {
 		p := &processes{player: player, s: s}
 		p.settle(true)
 		for _, line := range lines {
@@ -81,8 +81,8 @@ func (p *processes) settle(quietly bool) {
 		}
 	}
 	p.hear(tell)
-	for len(p.s.news.C()) > 0 {
-		event := <-p.s.news.C()
+	for len(p.s.events.C()) > 0 {
+		event := <-p.s.events.C()
 		text := strings.TrimPrefix(fmt.Sprintf("%T", event), "dcp.")
 		switch e := event.(type) {
 		case ConsumerStarted:
@@ -125,11 +125,11 @@ func (p *processes) hear(tell func(string, ...any)) {
 		if end.closed {
 			continue
 		}
-		for _, f := range end.arrived() {
+		for _, f := range end.receivedFrames() {
 			end.got = append(end.got, f)
 			tell("to %s: %s", end.node, frameText(f))
 		}
-		if end.closed = end.gone(); end.closed {
+		if end.closed = end.isGone(); end.closed {
 			tell("%s: connection closed", end.node)
 		}
 	}

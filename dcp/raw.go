@@ -77,45 +77,45 @@ type RawTraffic struct {
 	Unwritten func(side relay.Side) bool
 }
 
-func (t RawTraffic) progress(vb uint16) uint64      { return t.Progress(vb) }
-func (t RawTraffic) unwritten(side relay.Side) bool { return t.Unwritten(side) }
+func (t RawTraffic) progress(vb uint16) uint64         { return t.Progress(vb) }
+func (t RawTraffic) hasUnwritten(side relay.Side) bool { return t.Unwritten(side) }
 
 // NewRawConsumer returns the state machine of a new connection, in which frames are not yet relayed between the consumer's and the producer's socket.
 func NewRawConsumer(limits Limits) *RawConsumer { return &RawConsumer{newConsumerMachine(limits)} }
 
 // Opened tells the machine that frames are now relayed between the consumer's and the producer's socket.
 func (c *RawConsumer) Opened(now time.Time) []RawEffect {
-	c.machine.opened(now)
-	return c.machine.take()
+	c.machine.handleOpened(now)
+	return c.machine.takeEffects()
 }
 
 // Request accepts a call. It is answered by one [RawAnswer], or by a crash.
 func (c *RawConsumer) Request(call RawCall, changes []RawChange, now time.Time) []RawEffect {
 	c.machine.request(call, changes, now)
-	return c.machine.take()
+	return c.machine.takeEffects()
 }
 
 // Shut begins the planned stop. It is answered by one [RawShutDone], or by a crash.
 func (c *RawConsumer) Shut(call RawCall, now time.Time) []RawEffect {
 	c.machine.shut(call, now)
-	return c.machine.take()
+	return c.machine.takeEffects()
 }
 
 // Frame decides what happens to a frame that [relay.DefaultTable] marks [relay.ActionAsk]. Pass the frames of each socket in the order in which they
 // were read.
 func (c *RawConsumer) Frame(from relay.Side, f mcbp.Frame, now time.Time) (relay.Verdict, []RawEffect) {
-	verdict := c.machine.frame(from, f, now)
-	return verdict, c.machine.take()
+	verdict := c.machine.handleFrame(from, f, now)
+	return verdict, c.machine.takeEffects()
 }
 
 // Tick checks the deadlines. Call it regularly while [RawConsumer.Awaits] is true.
 func (c *RawConsumer) Tick(now time.Time, seen RawTraffic) []RawEffect {
 	c.machine.tick(now, seen)
-	return c.machine.take()
+	return c.machine.takeEffects()
 }
 
 // Awaits reports whether the machine is waiting for an answer from a node.
-func (c *RawConsumer) Awaits() bool { return c.machine.awaits() }
+func (c *RawConsumer) Awaits() bool { return c.machine.isAwaitingAnswer() }
 
 // Streams returns the vbuckets with a live stream, sorted.
 func (c *RawConsumer) Streams() []uint16 { return c.machine.streams() }
@@ -166,25 +166,25 @@ func NewRawReplicator(replication Replication, limits Limits) *RawReplicator {
 
 // Started registers a new incarnation of a connection. role is [RoleConsumer] or [RoleProducer].
 func (r *RawReplicator) Started(role string, conn *RawConn, now time.Time) []RawEffect {
-	r.machine.started(role, conn.pid, now)
+	r.machine.handleStarted(role, conn.pid, now)
 	return r.machine.take()
 }
 
 // Refused reports a failed attempt to open a connection.
 func (r *RawReplicator) Refused(err error) []RawEffect {
-	r.machine.connectFailed(err)
+	r.machine.handleConnectFailed(err)
 	return r.machine.take()
 }
 
 // Opened reports that a connection has opened its socket for DCP.
 func (r *RawReplicator) Opened(role string, conn *RawConn, now time.Time) []RawEffect {
-	r.machine.opened(role, conn.pid, now)
+	r.machine.handleOpened(role, conn.pid, now)
 	return r.machine.take()
 }
 
 // Down reports that a connection process has exited.
 func (r *RawReplicator) Down(role string, conn *RawConn, reason error, now time.Time) []RawEffect {
-	r.machine.down(role, conn.pid, reason, now)
+	r.machine.handleDown(role, conn.pid, reason, now)
 	return r.machine.take()
 }
 
@@ -196,7 +196,7 @@ func (r *RawReplicator) Request(call RawCall, changes []RawChange, now time.Time
 
 // Answered handles the connection machine's answer to a forwarded call.
 func (r *RawReplicator) Answered(call RawCall, errs map[uint16]error) []RawEffect {
-	r.machine.answered(call, errs)
+	r.machine.handleAnswer(call, errs)
 	return r.machine.take()
 }
 
@@ -233,7 +233,7 @@ func (r *RawReplicator) Tick(now time.Time) []RawEffect {
 }
 
 // Waits reports whether a call is waiting for the sockets to be connected.
-func (r *RawReplicator) Waits() bool { return r.machine.waits() }
+func (r *RawReplicator) Waits() bool { return r.machine.isWaiting() }
 
 // Joined reports whether frames are being relayed between the consumer's and the producer's socket.
 func (r *RawReplicator) Joined() bool { return r.machine.joined }

@@ -75,7 +75,7 @@ func (c *RawConsumer) AppendState(b []byte, now time.Time, seen RawTraffic, name
 	w := stateWriter{b: b, now: now, names: names}
 	m := c.machine
 	w.word(c.Phase())
-	for _, v := range m.sorted() {
+	for _, v := range m.sortedVBuckets() {
 		w.vbucket(v, seen)
 	}
 	for _, id := range slices.Sorted(maps.Keys(m.calls)) {

@@ -21,7 +21,7 @@ import (
 
 // Differs: both ends connect at the same time, and the agent's name differs.
 func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for node, end := range map[string]struct {
 			role  string
@@ -32,7 +32,7 @@ func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
 			"n0": {RoleProducer, 0x125, ""},
 		} {
 			var asked []mcbp.Frame
-			for _, f := range s.nodes[node].seen() {
+			for _, f := range s.nodes[node].receivedFrames() {
 				switch f.Opcode() {
 				case mcbp.OpSASLListMechs, mcbp.OpDCPAddStream, mcbp.OpDCPStreamReq:
 				default:
@@ -69,7 +69,7 @@ func TestReference_s0_BothEndsLogInAndOpenTheirConnection(t *testing.T) {
 // cause, and once the fault is gone the replication comes up by itself.
 func handshakeFails(t *testing.T, node string, op mcbp.Opcode, r reply, step string, cause func(error)) {
 	t.Helper()
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		n := s.nodes[node]
 		n.on(op, r)
 		err := next(s, s.apply(0))
@@ -114,14 +114,14 @@ func TestReference_s0d_AMissingFeatureFailsTheHandshake(t *testing.T) {
 
 // Differs if only the consumer refuses: the producer's connection is closed and reopened without the feature.
 func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		for _, n := range s.nodes {
 			n.on(mcbp.OpHello, without(mcbp.FeatureSnappy))
 		}
 		s.up(0)
 		s.quiet()
 	})
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		asking, once := make(chan struct{}), new(sync.Once)
 		s.nodes["n1"].on(mcbp.OpHello, func(f mcbp.Frame) *mcbp.Packet {
 			<-asking // the producer's end does not know yet
@@ -144,7 +144,7 @@ func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 		require.NoError(t, next(s, done))
 		s.quiet()
 		var asked []int
-		for _, f := range s.nodes["n0"].seen() {
+		for _, f := range s.nodes["n0"].receivedFrames() {
 			if f.Opcode() == mcbp.OpHello {
 				asked = append(asked, len(f.Value())/2)
 			}
@@ -156,14 +156,14 @@ func TestReference_s0e_SnappyIsOnlyUsedIfBothEndsAgree(t *testing.T) {
 // Differs: a producer that never answers costs one attempt after another. Meanwhile, the consumer's frames wait in
 // its socket.
 func TestReference_s0j_AnUnansweredOpenTimesOutAndIsRetried(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		n := s.nodes["n0"]
 		n.on(mcbp.OpDCPOpen, silent)
 		done := s.apply(0)
 		s.c = next(s, s.nodes["n1"].opened)
 		go s.c.write(noop(1))
 		require.ErrorContains(t, next(s, done), "dcp_open: context deadline exceeded")
-		assert.Empty(t, s.c.arrived(), "nothing is added before both ends are there")
+		assert.Empty(t, s.c.receivedFrames(), "nothing is added before both ends are there")
 		s.quiet()
 		n.on(mcbp.OpDCPOpen, nil)
 		s.p = next(s, n.opened)

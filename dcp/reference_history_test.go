@@ -23,11 +23,11 @@ import (
 
 // Bugs that systems like this have had, by their number in test/arch/testdata/history.txt.
 
-// fateOfEnd is the effect of a STREAM_END.
-type fateOfEnd uint8
+// streamEndEffect is the effect of a STREAM_END.
+type streamEndEffect uint8
 
 const (
-	endPasses fateOfEnd = iota // and changes nothing
+	endPasses streamEndEffect = iota // and changes nothing
 	endRemoves
 	endCrashes
 	endFails // the takeover
@@ -46,9 +46,9 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 	type situation struct {
 		begin  func(*script)
 		finish func(*script)
-		own    fateOfEnd
+		own    streamEndEffect
 		// stray is the effect of a STREAM_END whose opaque was never seen for the vbucket.
-		stray fateOfEnd
+		stray streamEndEffect
 	}
 	add := func(s *script) { s.call(opAdd, 7, 8) }
 	requested := func(s *script) {
@@ -82,7 +82,7 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 		s.addAnswer(7, mcbp.StatusSuccess)
 		state(s, mcbp.VBucketActive)
 	}
-	for name, is := range map[string]situation{
+	for name, current := range map[string]situation{
 		"idle":                             {nothing, nothing, endPasses, endPasses},
 		"adding another":                   {func(s *script) { s.call(opAdd, 8) }, answerOther, endPasses, endPasses},
 		"adding, before STREAM_REQ":        {add, answerBoth, endCrashes, endCrashes},
@@ -93,7 +93,7 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 		"closing": {func(s *script) {
 			s.live(7, own)
 			s.call(opClose, 7)
-		}, func(s *script) { s.closed(7, mcbp.StatusSuccess, mcbp.StatusKeyNotFound) }, endPasses, endPasses},
+		}, func(s *script) { s.answerClose(7, mcbp.StatusSuccess, mcbp.StatusKeyNotFound) }, endPasses, endPasses},
 		"takeover, before STREAM_REQ": {takeover, func(s *script) {
 			s.streamReq(7, own)
 			complete(s)
@@ -114,7 +114,7 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 		}, func(s *script) { s.closeAnswer(relay.Consumer, 7, mcbp.StatusSuccess) }, endPasses, endPasses},
 		"shut": {func(s *script) { s.stop(99) }, nothing, endDropped, endDropped},
 	} {
-		for opaque, want := range map[uint32]fateOfEnd{earlier: endPasses, own: is.own, unseen: is.stray} {
+		for opaque, want := range map[uint32]streamEndEffect{earlier: endPasses, own: current.own, unseen: current.stray} {
 			if name == "shut" {
 				want = endDropped
 			}
@@ -123,11 +123,11 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 					s := newScript(t)
 					s.live(7, earlier)
 					s.call(opClose, 7)
-					s.closed(7, mcbp.StatusSuccess, mcbp.StatusSuccess)
+					s.answerClose(7, mcbp.StatusSuccess, mcbp.StatusSuccess)
 					before := len(s.answers)
-					is.begin(s)
+					current.begin(s)
 					live := s.m.streams()
-					told := len(s.answers) - before
+					reported := len(s.answers) - before
 					verdict := s.end(7, opaque, code)
 					if want == endCrashes {
 						assert.Equal(t, relay.Drop, verdict)
@@ -145,19 +145,19 @@ func TestHistory_1_AStreamEndIsHandledAtEveryPointOfTheSetUp(t *testing.T) {
 						assert.Equal(t, name == "live", len(s.ended) == 1, "published, unless a caller is going to be told")
 					case endFails:
 						var ended *StreamEndedError
-						s.failed(s.calls, 7, &ended)
+						s.requireFailed(s.calls, 7, &ended)
 						assert.Equal(t, code, ended.Reason)
 					default:
 						assert.Equal(t, live, s.m.streams())
-						assert.Equal(t, told, len(s.answers)-before)
+						assert.Equal(t, reported, len(s.answers)-before)
 						assert.Empty(t, s.ended)
 					}
-					is.finish(s)
+					current.finish(s)
 					require.NoError(t, s.crash)
 					assert.Len(t, s.answers, int(s.calls), "no caller is left unanswered")
 					if name == "added in this call" && want == endRemoves {
 						var ended *StreamEndedError
-						s.failed(s.calls, 7, &ended)
+						s.requireFailed(s.calls, 7, &ended)
 					}
 				})
 			}
@@ -180,10 +180,10 @@ func TestHistory_4_PendingRequestsDoNotDelayAStop(t *testing.T) {
 		}
 		assert.Equal(t, []callID{99}, s.shut)
 		assert.Empty(t, s.m.streams())
-		assert.False(t, s.m.awaits())
+		assert.False(t, s.m.isAwaitingAnswer())
 	})
 	t.Run("adds under way", func(t *testing.T) {
-		onStage(t, nil, func(s *stage) {
+		withScriptedCluster(t, nil, func(s *scriptedCluster) {
 			s.up(0, 1)
 			adding := s.apply(2, 3)
 			s.c.read()
@@ -197,7 +197,7 @@ func TestHistory_4_PendingRequestsDoNotDelayAStop(t *testing.T) {
 
 // No. 5: a dead node that never answers a close must not delay work with healthy nodes.
 func TestHistory_5_ADeadNodeDoesNotDelayHealthyOnes(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		closing := s.apply(-1)
 		s.c.write(answerTo(s.c.read(), mcbp.StatusSuccess)) // n0 reads and never answers
@@ -210,37 +210,37 @@ func TestHistory_5_ADeadNodeDoesNotDelayHealthyOnes(t *testing.T) {
 		var timeout *CloseStreamTimeout
 		require.ErrorAs(t, next(s, closing), &timeout)
 		s.bothClosed()
-		assert.Empty(t, p.arrived())
+		assert.Empty(t, p.receivedFrames())
 	})
 }
 
 // No. 6: which side is told to close, and when.
 func TestHistory_6_AStopDoesNotWaitForTheProducer(t *testing.T) {
-	for name, is := range map[string]struct {
-		end              func(*stage)
+	for name, tc := range map[string]struct {
+		end              func(*scriptedCluster)
 		consumer, atOnce bool
 		producer         bool
 	}{
-		"a change":     {end: func(s *stage) { s.apply(-1) }, consumer: true, producer: true},
-		"a move":       {end: func(s *stage) { s.takeover(0) }, consumer: true, producer: true},
-		"planned stop": {end: func(s *stage) { s.in(func() error { return s.manager.Shut(s.ctx) }) }, consumer: true},
-		"fence":        {end: func(s *stage) { s.in(func() error { return s.manager.Fence(s.ctx, 0, "n0") }) }, atOnce: true},
-		"stop":         {end: func(s *stage) { assert.NoError(s.t, s.manager.Stop(s.ctx)) }, atOnce: true},
-		"crash":        {end: func(s *stage) { s.p.bytes(make([]byte, mcbp.HeaderLen)) }, atOnce: true},
+		"a change":     {end: func(s *scriptedCluster) { s.apply(-1) }, consumer: true, producer: true},
+		"a move":       {end: func(s *scriptedCluster) { s.takeover(0) }, consumer: true, producer: true},
+		"planned stop": {end: func(s *scriptedCluster) { s.in(func() error { return s.manager.Shut(s.ctx) }) }, consumer: true},
+		"fence":        {end: func(s *scriptedCluster) { s.in(func() error { return s.manager.Fence(s.ctx, 0, "n0") }) }, atOnce: true},
+		"stop":         {end: func(s *scriptedCluster) { assert.NoError(s.t, s.manager.Stop(s.ctx)) }, atOnce: true},
+		"crash":        {end: func(s *scriptedCluster) { s.p.bytes(make([]byte, mcbp.HeaderLen)) }, atOnce: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, nil, func(s *stage) {
+			withScriptedCluster(t, nil, func(s *scriptedCluster) {
 				s.up(0)
-				is.end(s)
-				if is.atOnce {
+				tc.end(s)
+				if tc.atOnce {
 					toConsumer, toProducer := s.bothClosed()
 					assert.Empty(t, toConsumer)
 					assert.Empty(t, toProducer)
 					return
 				}
 				closes := func(frames []mcbp.Frame) bool { return len(frames) == 1 && frames[0].Opcode() == mcbp.OpDCPCloseStream }
-				assert.Equal(t, is.consumer, closes(s.c.arrived()))
-				assert.Equal(t, is.producer, closes(s.p.arrived()))
+				assert.Equal(t, tc.consumer, closes(s.c.receivedFrames()))
+				assert.Equal(t, tc.producer, closes(s.p.receivedFrames()))
 			})
 		})
 	}
@@ -248,13 +248,13 @@ func TestHistory_6_AStopDoesNotWaitForTheProducer(t *testing.T) {
 
 // No. 7: every way to stop has a time limit, and then kills.
 func TestHistory_7_EveryStopHasATimeout(t *testing.T) {
-	for name, end := range map[string]func(*stage) error{
-		"planned": func(s *stage) error { return s.manager.Shut(s.ctx) },
-		"fence":   func(s *stage) error { return s.manager.Fence(s.ctx, 0, "n0") },
-		"stop":    func(s *stage) error { return s.manager.Stop(s.ctx) },
+	for name, end := range map[string]func(*scriptedCluster) error{
+		"planned": func(s *scriptedCluster) error { return s.manager.Shut(s.ctx) },
+		"fence":   func(s *scriptedCluster) error { return s.manager.Fence(s.ctx, 0, "n0") },
+		"stop":    func(s *scriptedCluster) error { return s.manager.Stop(s.ctx) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, nil, func(s *stage) {
+			withScriptedCluster(t, nil, func(s *scriptedCluster) {
 				s.up(0)
 				since := time.Now()
 				_ = end(s)
@@ -265,13 +265,13 @@ func TestHistory_7_EveryStopHasATimeout(t *testing.T) {
 	}
 }
 
-// No. 8: a caller also hears of it when TLS breaks. Rows h1, h3, h5 and g5 are the other ways in which a connection can
+// No. 8: a caller also learns of it when TLS breaks. Rows h1, h3, h5 and g5 are the other ways in which a connection can
 // end.
 func TestHistory_8_CallersLearnOfABrokenTLSConnection(t *testing.T) { brokenTLS(t, RoleConsumer) }
 
 func brokenTLS(t *testing.T, role string) {
 	t.Helper()
-	onStage(t, func(s *stage) { s.tls = selfSigned(t) }, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.tls = selfSigned(t) }, func(s *scriptedCluster) {
 		done := s.apply(0)
 		s.replication()
 		s.c.read()
@@ -306,30 +306,30 @@ func selfSigned(t *testing.T) *tls.Config {
 var waysToHang = map[string]struct {
 	step string
 	tls  bool
-	hang func(*puppet)
+	hang func(*scriptedNode)
 }{
-	"no answer to SYN":           {kv.StepDial, false, func(n *puppet) { n.hanging = true }},
-	"accepts, no TLS":            {kv.StepTLS, true, func(n *puppet) { n.mute = true }},
-	"accepts, reads nothing":     {kv.StepSASL, false, func(n *puppet) { n.mute = true }},
-	"silent at SASL_LIST_MECHS":  {kv.StepSASL, false, func(n *puppet) { n.replies[mcbp.OpSASLListMechs] = silent }},
-	"silent at SASL_AUTH":        {kv.StepSASL, false, func(n *puppet) { n.replies[mcbp.OpSASLAuth] = silent }},
-	"silent at SELECT_BUCKET":    {kv.StepSelectBucket, false, func(n *puppet) { n.replies[mcbp.OpSelectBucket] = silent }},
-	"silent at HELLO":            {kv.StepHello, false, func(n *puppet) { n.replies[mcbp.OpHello] = silent }},
-	"silent at DCP_OPEN":         {kv.StepDCPOpen, false, func(n *puppet) { n.replies[mcbp.OpDCPOpen] = silent }},
-	"a byte now and then":        {kv.StepSASL, false, func(n *puppet) { n.trickle = time.Second }},
-	"a byte now and then, TLS":   {kv.StepSASL, true, func(n *puppet) { n.trickle = time.Second }},
-	"silent at HELLO, after TLS": {kv.StepHello, true, func(n *puppet) { n.replies[mcbp.OpHello] = silent }},
+	"no answer to SYN":           {kv.StepDial, false, func(n *scriptedNode) { n.hanging = true }},
+	"accepts, no TLS":            {kv.StepTLS, true, func(n *scriptedNode) { n.mute = true }},
+	"accepts, reads nothing":     {kv.StepSASL, false, func(n *scriptedNode) { n.mute = true }},
+	"silent at SASL_LIST_MECHS":  {kv.StepSASL, false, func(n *scriptedNode) { n.replies[mcbp.OpSASLListMechs] = silent }},
+	"silent at SASL_AUTH":        {kv.StepSASL, false, func(n *scriptedNode) { n.replies[mcbp.OpSASLAuth] = silent }},
+	"silent at SELECT_BUCKET":    {kv.StepSelectBucket, false, func(n *scriptedNode) { n.replies[mcbp.OpSelectBucket] = silent }},
+	"silent at HELLO":            {kv.StepHello, false, func(n *scriptedNode) { n.replies[mcbp.OpHello] = silent }},
+	"silent at DCP_OPEN":         {kv.StepDCPOpen, false, func(n *scriptedNode) { n.replies[mcbp.OpDCPOpen] = silent }},
+	"a byte now and then":        {kv.StepSASL, false, func(n *scriptedNode) { n.trickle = time.Second }},
+	"a byte now and then, TLS":   {kv.StepSASL, true, func(n *scriptedNode) { n.trickle = time.Second }},
+	"silent at HELLO, after TLS": {kv.StepHello, true, func(n *scriptedNode) { n.replies[mcbp.OpHello] = silent }},
 }
 
-func onStageWhereOneHangs(t *testing.T, node string, story func(s *stage, step string)) {
+func withOneHangingNode(t *testing.T, node string, story func(s *scriptedCluster, step string)) {
 	t.Helper()
 	for name, way := range waysToHang {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, func(s *stage) {
+			withScriptedCluster(t, func(s *scriptedCluster) {
 				if way.tls {
 					s.tls = selfSigned(t)
 				}
-			}, func(s *stage) {
+			}, func(s *scriptedCluster) {
 				n := s.nodes[node]
 				n.mu.Lock()
 				way.hang(n)
@@ -342,7 +342,7 @@ func onStageWhereOneHangs(t *testing.T, node string, story func(s *stage, step s
 
 // No. 9: a node that hangs while connecting must not delay anybody else.
 func TestHistory_9_AHangingHandshakeDelaysNoOtherReplication(t *testing.T) {
-	onStageWhereOneHangs(t, "n0", func(s *stage, step string) {
+	withOneHangingNode(t, "n0", func(s *scriptedCluster, step string) {
 		stuck := s.apply(0)
 		next(s, s.nodes["n1"].opened)
 		since := time.Now()
@@ -365,7 +365,7 @@ func TestHistory_9_AHangingHandshakeDelaysNoOtherReplication(t *testing.T) {
 
 // No. 9, when the hanging node is the consumer of all replications.
 func TestHistory_9_CallsTimeOutIfTheConsumersHandshakeHangs(t *testing.T) {
-	onStageWhereOneHangs(t, "n1", func(s *stage, step string) {
+	withOneHangingNode(t, "n1", func(s *scriptedCluster, step string) {
 		limits := Limits{}.withDefaults()
 		since := time.Now()
 		stuck := map[string]<-chan error{
@@ -393,12 +393,12 @@ func TestHistory_9_CallsTimeOutIfTheConsumersHandshakeHangs(t *testing.T) {
 // No. 9: a stop does not wait for a handshake either.
 func TestHistory_9_AStopDoesNotWaitForAHandshake(t *testing.T) {
 	for _, node := range []string{"n0", "n1"} {
-		for name, stop := range map[string]func(*stage) error{
-			"Shut": func(s *stage) error { return s.manager.Shut(s.ctx) },
-			"Stop": func(s *stage) error { return s.manager.Stop(s.ctx) },
+		for name, stop := range map[string]func(*scriptedCluster) error{
+			"Shut": func(s *scriptedCluster) error { return s.manager.Shut(s.ctx) },
+			"Stop": func(s *scriptedCluster) error { return s.manager.Stop(s.ctx) },
 		} {
 			t.Run(name+" while "+node+" hangs", func(t *testing.T) {
-				onStageWhereOneHangs(t, node, func(s *stage, _ string) {
+				withOneHangingNode(t, node, func(s *scriptedCluster, _ string) {
 					stuck := s.apply(0)
 					synctest.Wait()
 					since := time.Now()
@@ -416,7 +416,7 @@ func TestHistory_9_AStopDoesNotWaitForAHandshake(t *testing.T) {
 
 // No. 10: the status is available while a takeover is stuck.
 func TestHistory_10_TheStatusAnswersWhileATakeoverHangs(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		s.takeover(3)
 		s.c.read()
@@ -430,24 +430,24 @@ func TestHistory_10_TheStatusAnswersWhileATakeoverHangs(t *testing.T) {
 func TestHistory_11_ErrorsNameTheVBucketAndTheNode(t *testing.T) {
 	producers := []string{"n1", "n2", "n3"}
 	for bad := range producers {
-		d := newDesk(t)
+		h := newManagerHarness(t)
 		changes := map[uint16]string{}
 		for i, producer := range producers {
 			changes[uint16(i)] = producer
 		}
-		id := d.apply(1, "", changes)
+		id := h.apply(1, "", changes)
 		for i, producer := range producers {
 			var err error
 			if i == bad {
-				err = d.m.replicationOf(replicationKey{producer: producer}).wrap(ErrSocketClosed)
+				err = h.m.replicationOf(replicationKey{producer: producer}).wrap(ErrSocketClosed)
 			}
-			d.replicatorAnswer(nil, err)
+			h.replicatorAnswer(nil, err)
 		}
 		var (
 			failed      *ApplyError
 			replication *ReplicationError
 		)
-		require.ErrorAs(t, d.answer(id), &failed)
+		require.ErrorAs(t, h.answer(id), &failed)
 		require.Len(t, failed.ByVB, 1)
 		require.ErrorAs(t, failed.ByVB[uint16(bad)], &replication)
 		assert.Equal(t, producers[bad], replication.Producer)
@@ -456,17 +456,17 @@ func TestHistory_11_ErrorsNameTheVBucketAndTheNode(t *testing.T) {
 
 // No. 12: peers that don't read can't keep a process or its sockets alive.
 func TestHistory_12_PeersThatDoNotReadCannotPreventAnExit(t *testing.T) {
-	deaf := func(s *stage) {
+	deaf := func(s *scriptedCluster) {
 		for _, n := range s.nodes {
 			n.deaf = true
 		}
 	}
-	for name, end := range map[string]func(*stage){
-		"stop": func(s *stage) { assert.NoError(s.t, s.manager.Stop(s.ctx)) },
-		"kill": func(s *stage) { s.process("consumer connection").Kill() },
+	for name, end := range map[string]func(*scriptedCluster){
+		"stop": func(s *scriptedCluster) { assert.NoError(s.t, s.manager.Stop(s.ctx)) },
+		"kill": func(s *scriptedCluster) { s.process("consumer connection").Kill() },
 	} {
 		t.Run(name, func(t *testing.T) {
-			onStage(t, deaf, func(s *stage) {
+			withScriptedCluster(t, deaf, func(s *scriptedCluster) {
 				done := s.apply(0)
 				s.replication()
 				go s.p.write(noop(1)) // and the consumer does not take it
@@ -499,7 +499,7 @@ func TestHistory_33_AFailedBackfillIsNotIgnored(t *testing.T) {
 
 // No. 35: flow control is between the two engines.
 func TestHistory_35_FlowControlIsRelayedUnchanged(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for range 3 {
 			ack := &mcbp.Packet{Opcode: mcbp.OpDCPBufferAck, Opaque: streamOpaque(7), Extras: []byte{0, 0, 16, 0}}
@@ -517,7 +517,7 @@ func TestHistory_35_FlowControlIsRelayedUnchanged(t *testing.T) {
 // No. 36: a vbucket that can't be streamed does no harm to the connection.
 func TestHistory_36_OneRefusedVBucketDoesNotCloseTheConnection(t *testing.T) {
 	for _, status := range []mcbp.Status{mcbp.StatusNotMyVBucket, mcbp.StatusKeyExists, mcbp.StatusKeyNotFound} {
-		onStage(t, nil, func(s *stage) {
+		withScriptedCluster(t, nil, func(s *scriptedCluster) {
 			s.up(0)
 			done := s.apply(1)
 			s.c.write(answerTo(s.c.read(), status))
@@ -536,7 +536,7 @@ func TestHistory_37_ALateAnswerCannotMatchANewerRequest(t *testing.T) {
 	s.addAnswer(7, mcbp.StatusNotMyVBucket)
 	again := s.call(opAdd, 7)
 	assert.Equal(t, relay.Drop, s.frame(relay.Consumer, late))
-	s.unanswered(again)
+	s.requireUnanswered(again)
 	require.NoError(t, s.crash)
 	assert.Empty(t, s.m.streams())
 }

@@ -27,7 +27,7 @@ func frames(packets ...*mcbp.Packet) (all []mcbp.Frame) {
 
 // broken closes a socket while a call is in flight. The call fails with that cause, both sockets close, both
 // connections are restarted, and their replicator survives.
-func broken(s *stage, role string, inFlight func() <-chan error, hangUp func()) {
+func broken(s *scriptedCluster, role string, inFlight func() <-chan error, hangUp func()) {
 	t := s.t
 	done := inFlight()
 	s.replication()
@@ -50,7 +50,7 @@ func broken(s *stage, role string, inFlight func() <-chan error, hangUp func()) 
 
 // Differs: the caller always gets the same kind of error, and the connections are restarted by themselves.
 func TestReference_0_direct_AClosedProducerSocketEndsCallsToTheConsumer(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		s.quiet()
 		pid := s.process("consumer connection")
@@ -69,7 +69,7 @@ func TestReference_0_direct_AClosedProducerSocketEndsCallsToTheConsumer(t *testi
 }
 
 func TestReference_h3_AResetByTheConsumerFailsPendingAdds(t *testing.T) {
-	onTCP(t, func(s *stage) {
+	onTCP(t, func(s *scriptedCluster) {
 		broken(s, RoleConsumer, func() <-chan error { return s.apply(0, 1) }, func() {
 			require.NoError(t, s.c.raw.(*net.TCPConn).SetLinger(0))
 			_ = s.c.raw.Close()
@@ -78,7 +78,7 @@ func TestReference_h3_AResetByTheConsumerFailsPendingAdds(t *testing.T) {
 }
 
 func TestReference_h5_AHalfCloseByTheProducerFailsPendingAdds(t *testing.T) {
-	onTCP(t, func(s *stage) {
+	onTCP(t, func(s *scriptedCluster) {
 		broken(s, RoleProducer, func() <-chan error { return s.apply(0, 1) }, func() {
 			require.NoError(t, s.p.raw.(*net.TCPConn).CloseWrite())
 		})
@@ -86,7 +86,7 @@ func TestReference_h5_AHalfCloseByTheProducerFailsPendingAdds(t *testing.T) {
 }
 
 func TestReference_h6_FramesBeforeAHalfCloseAreStillRelayed(t *testing.T) {
-	onTCP(t, func(s *stage) {
+	onTCP(t, func(s *scriptedCluster) {
 		s.up(0)
 		s.p.write(noop(1), noop(2))
 		require.NoError(t, s.p.raw.(*net.TCPConn).CloseWrite())
@@ -97,7 +97,7 @@ func TestReference_h6_FramesBeforeAHalfCloseAreStillRelayed(t *testing.T) {
 }
 
 func TestReference_h8_ShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0, 1)
 		done := s.in(func() error { return s.manager.Shut(s.ctx) })
 		assert.Equal(t, mcbp.OpDCPCloseStream, s.c.read().Opcode())
@@ -111,20 +111,20 @@ func TestReference_h8_ShutFailsIfTheConsumerClosesItsSocket(t *testing.T) {
 
 // Differs: a frame that is longer than the buffer is streamed. dcp/relay tests that several frames are written at once.
 func TestReference_k1_APartialFrameIsHeldBack(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		whole := frames(noop(1))[0]
 		for i := range whole {
-			assert.Empty(t, s.c.arrived(), "after %d bytes", i)
+			assert.Empty(t, s.c.receivedFrames(), "after %d bytes", i)
 			s.p.bytes(whole[i : i+1])
 		}
-		assert.Equal(t, []mcbp.Frame{whole}, s.c.arrived())
+		assert.Equal(t, []mcbp.Frame{whole}, s.c.receivedFrames())
 	})
 }
 
 // Differs: frames with framing extras and requests from the server are passed on. Other magics are invalid.
 func TestReference_k2_k3_KnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for _, magic := range []mcbp.Magic{0x82, 0x83, 0x08, 0x18} {
 			p := &mcbp.Packet{Magic: magic, Opcode: 0x01, Key: []byte("key")}
@@ -149,7 +149,7 @@ func TestReference_k2_k3_KnownMagicsAreRelayedAndOthersCrash(t *testing.T) {
 }
 
 func TestReference_k4_k5_UnknownOpcodesAreRelayed(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		var odd []*mcbp.Packet
 		for op := range 256 {
@@ -170,7 +170,7 @@ func TestReference_k4_k5_UnknownOpcodesAreRelayed(t *testing.T) {
 
 // Differs: a message that only a bug of ours could send crashes the process.
 func TestReference_k7_UnexpectedCallsAreRefusedAndUnexpectedMessagesCrash(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for _, id := range []string{"consumer connection", "producer connection", "replicator"} {
 			pid := s.process(id)
@@ -187,7 +187,7 @@ func TestReference_k7_UnexpectedCallsAreRefusedAndUnexpectedMessagesCrash(t *tes
 
 // Answers to our own requests are not relayed; everything else is.
 func TestReference_k_only_AnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		done := s.apply(-1)
 		toConsumer, toProducer := s.c.read(), s.p.read()
@@ -195,8 +195,8 @@ func TestReference_k_only_AnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
 		s.c.write(answerTo(toConsumer, mcbp.StatusSuccess), noop(1))
 		s.p.write(answerTo(toProducer, mcbp.StatusSuccess), noop(2))
 		require.NoError(t, next(s, done))
-		assert.Equal(t, frames(noop(1)), s.p.arrived())
-		assert.Equal(t, frames(noop(2)), s.c.arrived())
+		assert.Equal(t, frames(noop(1)), s.p.receivedFrames())
+		assert.Equal(t, frames(noop(2)), s.c.receivedFrames())
 		s.p.write(endOf(0, 1, mcbp.EndClosed))
 		assert.Equal(t, mcbp.OpDCPStreamEnd, s.c.read().Opcode())
 		s.c.write(&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPMutation, Status: mcbp.StatusStreamNotFound})
@@ -205,7 +205,7 @@ func TestReference_k_only_AnswersToOurOwnRequestsAreNotRelayed(t *testing.T) {
 }
 
 func TestReference_g6_ShutTimesOutIfNobodyAnswers(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0, 1)
 		since := time.Now()
 		err := s.manager.Shut(s.ctx)

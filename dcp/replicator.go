@@ -101,7 +101,7 @@ const answerLimit = time.Hour
 // and would then close the next connection with the same name.
 const handshakeGrace = time.Second
 
-// replicator is the process that takes the calls of one replication. It monitors both connections, so that it hears of
+// replicator is the process that takes the calls of one replication. It monitors both connections, so that it learns of
 // a crash before their supervisor restarts anything, and fails the calls in flight with the true cause.
 type replicator struct {
 	actors.Base
@@ -226,32 +226,32 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 	now := c.Clock().Now()
 	switch msg := msg.(type) {
 	case connStarted:
-		r.machine.started(msg.role, msg.pid, now)
+		r.machine.handleStarted(msg.role, msg.pid, now)
 		r.roles[c.Monitor(msg.pid)] = msg.role
 		if !msg.pid.Alive() {
 			// It died before we monitored it. Its Down message has no reason, and comes after its successor has registered.
-			r.machine.down(msg.role, msg.pid, msg.pid.Reason(), now)
+			r.machine.handleDown(msg.role, msg.pid, msg.pid.Reason(), now)
 		}
 	case connRefused:
-		r.machine.connectFailed(msg.err)
-		r.env.meter.refused(msg.role, msg.err)
+		r.machine.handleConnectFailed(msg.err)
+		r.env.meter.recordConnectFailure(msg.role, msg.err)
 	case connOpened:
 		if msg.role == RoleProducer && msg.pid == r.machine.producer.pid {
 			r.producer = msg.conn
 		}
-		r.machine.opened(msg.role, msg.pid, now)
+		r.machine.handleOpened(msg.role, msg.pid, now)
 	case consumerCrashed:
 		// The rest follows when the connection has exited: see announce.
-		r.machine.down(RoleConsumer, msg.pid, msg.reason, now)
+		r.machine.handleDown(RoleConsumer, msg.pid, msg.reason, now)
 		c.Send(msg.pid, exitNow{})
 		r.announce()
 		return nil
 	case actors.Down:
 		role := r.roles[msg.Ref]
 		delete(r.roles, msg.Ref)
-		r.machine.down(role, msg.PID, msg.Reason, now)
+		r.machine.handleDown(role, msg.PID, msg.Reason, now)
 	case actors.Response:
-		r.answered(msg)
+		r.handleAnswer(msg)
 	case streamEnd:
 		r.publish(c, StreamEnded{Link: r.env.replication, VB: msg.vb, Reason: msg.reason, At: now})
 	case replicatorTick:
@@ -267,16 +267,16 @@ func (r *replicator) HandleInfo(c *actors.Context, msg any) error {
 	return r.perform(c)
 }
 
-// answered handles an answer from the consumer connection, or the reason why there is none.
-func (r *replicator) answered(msg actors.Response) {
+// handleAnswer handles an answer from the consumer connection, or the reason why there is none.
+func (r *replicator) handleAnswer(msg actors.Response) {
 	switch tag := msg.Tag.(type) {
 	case callID:
 		if msg.Err != nil {
-			r.machine.failed(tag, msg.Err)
+			r.machine.handleCallFailure(tag, msg.Err)
 			return
 		}
 		errs, _ := msg.Value.(map[uint16]error)
-		r.machine.answered(tag, errs)
+		r.machine.handleAnswer(tag, errs)
 	case actors.From:
 		if msg.Err != nil {
 			tag.Fail(msg.Err) // the manager adds the replication's name
@@ -287,11 +287,11 @@ func (r *replicator) answered(msg actors.Response) {
 }
 
 // announce publishes a crash before the answers that it causes, so that a subscriber who also waits for an answer hears the cause first.
-// The manager hears of it last, because it must know the answers by then.
+// The manager learns of it last, because it must know the answers by then.
 func (r *replicator) announce() {
 	for _, e := range r.machine.out[r.announced:] {
-		news, _ := e.(RawPublish)
-		if crash, ok := news.Event.(ReplicationCrashed); ok {
+		events, _ := e.(RawPublish)
+		if crash, ok := events.Event.(ReplicationCrashed); ok {
 			crash.VBs = slices.Clone(crash.VBs) // the manager gets the original
 			r.env.events.Publish(crash)
 		}
@@ -318,10 +318,10 @@ func (r *replicator) perform(c *actors.Context) error {
 			c.Exit(r.machine.consumer.pid, e.Reason)
 		}
 	}
-	if !r.machine.opening() {
+	if !r.machine.isOpening() {
 		r.answerStops()
 	}
-	if r.machine.waits() && !r.ticking {
+	if r.machine.isWaiting() && !r.ticking {
 		r.ticking = true
 		c.SendAfter(max(r.env.limits.withDefaults().Join/8, 10*time.Millisecond), replicatorTick{})
 	}

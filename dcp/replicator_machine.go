@@ -71,8 +71,8 @@ func (m *replicatorMachine) side(role string) *connection {
 	return &m.producer
 }
 
-// started registers a new incarnation of a connection process.
-func (m *replicatorMachine) started(role string, pid *actors.PID, now time.Time) {
+// handleStarted registers a new incarnation of a connection process.
+func (m *replicatorMachine) handleStarted(role string, pid *actors.PID, now time.Time) {
 	*m.side(role) = connection{pid: pid}
 	m.joined = false
 	if role == RoleConsumer {
@@ -82,12 +82,12 @@ func (m *replicatorMachine) started(role string, pid *actors.PID, now time.Time)
 	}
 }
 
-// connectFailed remembers why a connection is not open yet.
-func (m *replicatorMachine) connectFailed(err error) { m.refused = err }
+// handleConnectFailed remembers why a connection is not open yet.
+func (m *replicatorMachine) handleConnectFailed(err error) { m.refused = err }
 
-// opened says that a connection has opened its socket for DCP. When both have, the sockets are connected to each other
+// handleOpened says that a connection has opened its socket for DCP. When both have, the sockets are connected to each other
 // and the waiting calls are forwarded.
-func (m *replicatorMachine) opened(role string, pid *actors.PID, now time.Time) {
+func (m *replicatorMachine) handleOpened(role string, pid *actors.PID, now time.Time) {
 	side := m.side(role)
 	if side.pid != pid {
 		return
@@ -142,8 +142,8 @@ func (m *replicatorMachine) request(id callID, changes []streamChange, now time.
 	}
 }
 
-// answered handles the consumer connection's answer to a call.
-func (m *replicatorMachine) answered(id callID, errs map[uint16]error) {
+// handleAnswer handles the consumer connection's answer to a call.
+func (m *replicatorMachine) handleAnswer(id callID, errs map[uint16]error) {
 	if _, ok := m.calls[id]; !ok {
 		return
 	}
@@ -154,8 +154,8 @@ func (m *replicatorMachine) answered(id callID, errs map[uint16]error) {
 	m.emit(RawReply{Call: id, Errs: errs, Incarnation: m.incarnation})
 }
 
-// failed says that a forwarded call will get no answer. If the connection is still alive, it is closed: the state of its streams is unknown.
-func (m *replicatorMachine) failed(id callID, err error) {
+// handleCallFailure says that a forwarded call will get no answer. If the connection is still alive, it is closed: the state of its streams is unknown.
+func (m *replicatorMachine) handleCallFailure(id callID, err error) {
 	if _, ok := m.calls[id]; !ok {
 		return
 	}
@@ -164,9 +164,9 @@ func (m *replicatorMachine) failed(id callID, err error) {
 	m.emit(RawCloseConsumer{Reason: &CrashError{Role: RoleConsumer, Err: err}})
 }
 
-// down handles the death of a connection process. The first abnormal reason is the true cause. The supervisor then shuts down the other connection, and
+// handleDown handles the death of a connection process. The first abnormal reason is the true cause. The supervisor then shuts down the other connection, and
 // that exit is ignored.
-func (m *replicatorMachine) down(role string, pid *actors.PID, reason error, now time.Time) {
+func (m *replicatorMachine) handleDown(role string, pid *actors.PID, reason error, now time.Time) {
 	side := m.side(role)
 	if side.pid != pid {
 		return
@@ -251,11 +251,11 @@ func (m *replicatorMachine) disconnect(reason *CrashError) {
 	}
 }
 
-// opening reports whether the connections are expected to be up in a moment.
-func (m *replicatorMachine) opening() bool { return !m.joined && m.refused == nil && m.silent == nil }
+// isOpening reports whether the connections are expected to be up in a moment.
+func (m *replicatorMachine) isOpening() bool { return !m.joined && m.refused == nil && m.silent == nil }
 
-// waits reports whether a call waits for the sockets, so that ticks are needed.
-func (m *replicatorMachine) waits() bool {
+// isWaiting reports whether a call waits for the sockets, so that ticks are needed.
+func (m *replicatorMachine) isWaiting() bool {
 	for _, call := range m.calls {
 		if !call.forwarded {
 			return true

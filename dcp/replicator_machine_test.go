@@ -10,8 +10,8 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// post plays the two connections and the manager for a replicator machine.
-type post struct {
+// replicatorHarness plays the two connections and the manager for a replicator machine.
+type replicatorHarness struct {
 	t                  *testing.T
 	m                  *replicatorMachine
 	now                time.Time
@@ -21,73 +21,73 @@ type post struct {
 	joins              int
 	events             []Event
 	closed             []error
-	told               func(RawEffect)
+	reported           func(RawEffect)
 }
 
-func newPost(t *testing.T) *post {
+func newReplicatorHarness(t *testing.T) *replicatorHarness {
 	t.Helper()
-	p := &post{
+	h := &replicatorHarness{
 		t: t, m: newReplicatorMachine(Replication{Bucket: "orders", Producer: "n0", Consumer: "n3"}, Limits{}),
 		now: time.Unix(1, 0), answers: map[callID]RawReply{},
 	}
-	p.restart()
-	return p
+	h.restart()
+	return h
 }
 
 // restart does what the connection supervisor does: it starts both connections, the producer's first.
-func (p *post) restart() {
-	p.consumer, p.producer = new(actors.PID), new(actors.PID)
-	p.m.started(RoleProducer, p.producer, p.now)
-	p.m.started(RoleConsumer, p.consumer, p.now)
-	p.perform()
+func (h *replicatorHarness) restart() {
+	h.consumer, h.producer = new(actors.PID), new(actors.PID)
+	h.m.handleStarted(RoleProducer, h.producer, h.now)
+	h.m.handleStarted(RoleConsumer, h.consumer, h.now)
+	h.perform()
 }
 
-func (p *post) open() {
-	p.m.opened(RoleConsumer, p.consumer, p.now)
-	p.m.opened(RoleProducer, p.producer, p.now)
-	p.perform()
+func (h *replicatorHarness) open() {
+	h.m.handleOpened(RoleConsumer, h.consumer, h.now)
+	h.m.handleOpened(RoleProducer, h.producer, h.now)
+	h.perform()
 }
 
-func (p *post) perform() {
-	for _, e := range p.m.take() {
-		if p.told != nil {
-			p.told(e)
+func (h *replicatorHarness) perform() {
+	for _, e := range h.m.take() {
+		if h.reported != nil {
+			h.reported(e)
 		}
 		switch e := e.(type) {
 		case RawJoin:
-			p.joins++
-			assert.Same(p.t, p.consumer, p.m.consumer.pid)
-			assert.Same(p.t, p.producer, p.m.producer.pid)
+			h.joins++
+			assert.Same(h.t, h.consumer, h.m.consumer.pid)
+			assert.Same(h.t, h.producer, h.m.producer.pid)
 		case RawForward:
-			p.forwarded = append(p.forwarded, e.Call)
+			h.forwarded = append(h.forwarded, e.Call)
 		case RawReply:
-			require.NotContains(p.t, p.answers, e.Call, "answered twice")
-			p.answers[e.Call] = e
+			require.NotContains(h.t, h.answers, e.Call, "answered twice")
+			h.answers[e.Call] = e
 		case RawPublish:
-			p.events = append(p.events, e.Event)
+			h.events = append(h.events, e.Event)
 		case RawCloseConsumer:
-			p.closed = append(p.closed, e.Reason)
+			h.closed = append(h.closed, e.Reason)
 		}
 	}
 }
 
-func (p *post) request(id callID) {
-	p.m.request(id, []streamChange{{VB: 1}}, p.now)
-	p.perform()
+func (h *replicatorHarness) request(id callID) {
+	h.m.request(id, []streamChange{{VB: 1}}, h.now)
+	h.perform()
 }
 
-func (p *post) down(role string, reason error) {
-	pid := p.consumer
+func (h *replicatorHarness) down(role string, reason error) {
+	pid := h.consumer
 	if role == RoleProducer {
-		pid = p.producer
+		pid = h.producer
 	}
-	p.m.down(role, pid, reason, p.now)
-	p.perform()
+	h.m.handleDown(role, pid, reason, h.now)
+	h.perform()
 }
 
-func (p *post) crashes() []ReplicationCrashed {
+func (h *replicatorHarness) crashes() []ReplicationCrashed {
 	var all []ReplicationCrashed
-	for _, e := range p.events {
+	for _, e := range h.events {
 		if c, ok := e.(ReplicationCrashed); ok {
 			all = append(all, c)
 		}
@@ -96,83 +96,83 @@ func (p *post) crashes() []ReplicationCrashed {
 }
 
 func TestAPlannedStopIsNoCrash(t *testing.T) {
-	p := newPost(t)
-	p.open()
-	p.request(1)
-	p.m.beginShut()
-	p.perform()
-	p.down(RoleConsumer, actors.Shutdown)
-	p.down(RoleProducer, actors.Shutdown)
-	assert.Empty(t, p.crashes())
-	require.ErrorIs(t, p.answers[1].Err, actors.Shutdown)
-	p.request(2)
-	require.ErrorIs(t, p.answers[2].Err, ErrShut)
+	h := newReplicatorHarness(t)
+	h.open()
+	h.request(1)
+	h.m.beginShut()
+	h.perform()
+	h.down(RoleConsumer, actors.Shutdown)
+	h.down(RoleProducer, actors.Shutdown)
+	assert.Empty(t, h.crashes())
+	require.ErrorIs(t, h.answers[1].Err, actors.Shutdown)
+	h.request(2)
+	require.ErrorIs(t, h.answers[2].Err, ErrShut)
 }
 
 func TestFenceIsAnsweredByTheNextOpen(t *testing.T) {
 	t.Run("of the following incarnation, when one is open", func(t *testing.T) {
-		p := newPost(t)
-		p.open()
-		p.request(1)
-		p.m.fence(9)
-		p.perform()
-		assert.Equal(t, []error{ErrFenced}, p.closed)
-		p.down(RoleConsumer, ErrFenced)
-		require.ErrorIs(t, p.answers[1].Err, ErrFenced)
-		assert.Empty(t, p.crashes(), "a fence is no crash")
-		assert.Equal(t, ReplicationFenced{Link: p.m.replication, Incarnation: 1, At: p.now}, p.events[len(p.events)-1], "but its streams are gone")
-		p.restart()
-		assert.NotContains(t, p.answers, callID(9))
-		p.m.opened(RoleConsumer, p.consumer, p.now)
-		p.perform()
-		require.Contains(t, p.answers, callID(9), "the consumer's OPEN is enough")
+		h := newReplicatorHarness(t)
+		h.open()
+		h.request(1)
+		h.m.fence(9)
+		h.perform()
+		assert.Equal(t, []error{ErrFenced}, h.closed)
+		h.down(RoleConsumer, ErrFenced)
+		require.ErrorIs(t, h.answers[1].Err, ErrFenced)
+		assert.Empty(t, h.crashes(), "a fence is no crash")
+		assert.Equal(t, ReplicationFenced{Link: h.m.replication, Incarnation: 1, At: h.now}, h.events[len(h.events)-1], "but its streams are gone")
+		h.restart()
+		assert.NotContains(t, h.answers, callID(9))
+		h.m.handleOpened(RoleConsumer, h.consumer, h.now)
+		h.perform()
+		require.Contains(t, h.answers, callID(9), "the consumer's OPEN is enough")
 	})
 	t.Run("of this one, while it connects", func(t *testing.T) {
-		p := newPost(t)
-		p.m.fence(9)
-		p.perform()
-		assert.Empty(t, p.closed)
-		p.m.opened(RoleConsumer, p.consumer, p.now)
-		p.perform()
-		require.Contains(t, p.answers, callID(9))
+		h := newReplicatorHarness(t)
+		h.m.fence(9)
+		h.perform()
+		assert.Empty(t, h.closed)
+		h.m.handleOpened(RoleConsumer, h.consumer, h.now)
+		h.perform()
+		require.Contains(t, h.answers, callID(9))
 	})
 }
 
 func TestCancelOnlyAffectsUnsentRequests(t *testing.T) {
-	p := newPost(t)
-	p.request(1)
-	p.m.cancelWaiting(ErrSuperseded)
-	p.perform()
-	require.ErrorIs(t, p.answers[1].Err, ErrSuperseded)
-	p.open()
-	p.request(2)
-	p.m.cancelWaiting(ErrSuperseded)
-	p.perform()
-	assert.NotContains(t, p.answers, callID(2))
+	h := newReplicatorHarness(t)
+	h.request(1)
+	h.m.cancelWaiting(ErrSuperseded)
+	h.perform()
+	require.ErrorIs(t, h.answers[1].Err, ErrSuperseded)
+	h.open()
+	h.request(2)
+	h.m.cancelWaiting(ErrSuperseded)
+	h.perform()
+	assert.NotContains(t, h.answers, callID(2))
 }
 
 func TestFenceAfterAnIncarnation(t *testing.T) {
 	t.Run("that is open closes it", func(t *testing.T) {
-		p := newPost(t)
-		p.open()
-		p.m.fenceAfter(9, 1)
-		p.perform()
-		assert.Equal(t, []error{ErrFenced}, p.closed)
-		assert.NotContains(t, p.answers, callID(9))
+		h := newReplicatorHarness(t)
+		h.open()
+		h.m.fenceAfter(9, 1)
+		h.perform()
+		assert.Equal(t, []error{ErrFenced}, h.closed)
+		assert.NotContains(t, h.answers, callID(9))
 	})
 	t.Run("that a later open one has followed is answered at once", func(t *testing.T) {
-		p := newPost(t)
-		p.open()
-		p.down(RoleConsumer, ErrSocketClosed)
-		p.restart()
-		p.m.fenceAfter(8, 1)
-		p.perform()
-		assert.NotContains(t, p.answers, callID(8), "not open yet")
-		p.open()
-		require.Contains(t, p.answers, callID(8))
-		p.m.fenceAfter(9, 1)
-		p.perform()
-		require.Contains(t, p.answers, callID(9))
-		assert.Empty(t, p.closed)
+		h := newReplicatorHarness(t)
+		h.open()
+		h.down(RoleConsumer, ErrSocketClosed)
+		h.restart()
+		h.m.fenceAfter(8, 1)
+		h.perform()
+		assert.NotContains(t, h.answers, callID(8), "not open yet")
+		h.open()
+		require.Contains(t, h.answers, callID(8))
+		h.m.fenceAfter(9, 1)
+		h.perform()
+		require.Contains(t, h.answers, callID(9))
+		assert.Empty(t, h.closed)
 	})
 }

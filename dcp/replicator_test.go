@@ -19,15 +19,15 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// settled stands in for a consumer connection. It completes every request at once.
-type settled struct{ actors.Base }
+// stubConsumer stands in for a consumer connection. It completes every request at once.
+type stubConsumer struct{ actors.Base }
 
-func (settled) HandleCall(_ *actors.Context, from actors.From, _ any) error {
+func (stubConsumer) HandleCall(_ *actors.Context, from actors.From, _ any) error {
 	from.Reply(map[uint16]error(nil))
 	return nil
 }
 
-func (settled) HandleInfo(*actors.Context, any) error { return nil }
+func (stubConsumer) HandleInfo(*actors.Context, any) error { return nil }
 
 // withReplicationEnv runs a test in a replicator's environment, in virtual time.
 func withReplicationEnv(t *testing.T, test func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID)) {
@@ -43,7 +43,7 @@ func withReplicationEnv(t *testing.T, test func(t *testing.T, env *replicationEn
 		}
 		test(t, &replicationEnv{
 			replication: Replication{Bucket: "orders", Producer: "n0", Consumer: "n1"}, log: slog.New(slog.DiscardHandler),
-			events: actors.NewBus[Event](), manager: start(settled{}), meter: newReplicationMeter(),
+			events: actors.NewBus[Event](), manager: start(stubConsumer{}), meter: newReplicationMeter(),
 		}, start)
 	})
 }
@@ -60,14 +60,14 @@ func sendOpened(replicator, producer, consumer *actors.PID) {
 // no Down would follow to fail it.
 func TestAConnectionThatDiedBeforeItsReplicatorKnewIt(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
-		news := env.events.Subscribe(16)
-		defer news.Close()
+		events := env.events.Subscribe(16)
+		defer events.Close()
 		r := start(newReplicator(env))
 		boom := errors.New("boom")
-		dead := start(settled{})
+		dead := start(stubConsumer{})
 		dead.Exit(boom)
 		<-dead.Done()
-		producer, consumer := start(settled{}), start(settled{})
+		producer, consumer := start(stubConsumer{}), start(stubConsumer{})
 
 		answer := r.SendRequest(streamsRequest{changes: []streamChange{{1, opAdd}}})
 		for _, of := range []*actors.PID{dead, consumer} {
@@ -77,7 +77,7 @@ func TestAConnectionThatDiedBeforeItsReplicatorKnewIt(t *testing.T) {
 		require.NoError(t, err)
 		assert.Equal(t, streamsReply{incarnation: 2}, got)
 		for {
-			if crash, ok := (<-news.C()).(ReplicationCrashed); ok {
+			if crash, ok := (<-events.C()).(ReplicationCrashed); ok {
 				assert.EqualValues(t, 1, crash.Incarnation)
 				require.ErrorIs(t, crash.Reason, boom)
 				break
@@ -97,7 +97,7 @@ func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
-				r, producer, consumer := start(newReplicator(env)), start(settled{}), start(settled{})
+				r, producer, consumer := start(newReplicator(env)), start(stubConsumer{}), start(stubConsumer{})
 				r.Send(connStarted{role: RoleProducer, pid: producer})
 				r.Send(connStarted{role: RoleConsumer, pid: consumer})
 				stop := r.SendRequest(shutRequest{limit: time.Minute})
@@ -118,51 +118,51 @@ func TestAPlannedStopLetsHandshakesFinish(t *testing.T) {
 
 // A connection process that is stuck is abandoned after answerLimit.
 func TestACallOfAStuckConnectionIsAnswered(t *testing.T) {
-	p := newPost(t)
-	p.open()
-	p.request(1)
-	p.m.failed(1, context.DeadlineExceeded)
-	p.perform()
+	h := newReplicatorHarness(t)
+	h.open()
+	h.request(1)
+	h.m.handleCallFailure(1, context.DeadlineExceeded)
+	h.perform()
 	var replication *ReplicationError
-	require.ErrorAs(t, p.answers[1].Err, &replication)
-	require.ErrorIs(t, p.answers[1].Err, context.DeadlineExceeded)
-	assert.EqualValues(t, 1, p.answers[1].Incarnation, "an engine may have been told")
-	p.down(RoleConsumer, ErrSocketClosed)
-	p.m.failed(1, ErrSocketClosed)
-	p.perform()
+	require.ErrorAs(t, h.answers[1].Err, &replication)
+	require.ErrorIs(t, h.answers[1].Err, context.DeadlineExceeded)
+	assert.EqualValues(t, 1, h.answers[1].Incarnation, "an engine may have been told")
+	h.down(RoleConsumer, ErrSocketClosed)
+	h.m.handleCallFailure(1, ErrSocketClosed)
+	h.perform()
 }
 
 // The state of its streams is unknown, so it must be closed.
 func TestAConnectionThatOwesAnAnswerForTooLongIsClosed(t *testing.T) {
-	p := newPost(t)
-	p.open()
-	p.request(1)
-	p.m.failed(1, context.DeadlineExceeded)
-	p.perform()
-	require.Len(t, p.closed, 1)
-	require.ErrorIs(t, p.closed[0], context.DeadlineExceeded)
-	p.down(RoleConsumer, p.closed[0])
-	assert.IsType(t, ReplicationCrashed{}, p.events[len(p.events)-1])
+	h := newReplicatorHarness(t)
+	h.open()
+	h.request(1)
+	h.m.handleCallFailure(1, context.DeadlineExceeded)
+	h.perform()
+	require.Len(t, h.closed, 1)
+	require.ErrorIs(t, h.closed[0], context.DeadlineExceeded)
+	h.down(RoleConsumer, h.closed[0])
+	assert.IsType(t, ReplicationCrashed{}, h.events[len(h.events)-1])
 }
 
 // While a node is down its fences wait. Callers that time out and try again must not make them pile up.
 func TestFencesThatWaitAreBounded(t *testing.T) {
-	p := newPost(t)
-	p.m.limits.Calls = 2
+	h := newReplicatorHarness(t)
+	h.m.limits.Calls = 2
 	for id := range callID(3) {
-		p.m.fence(id)
-		p.perform()
+		h.m.fence(id)
+		h.perform()
 	}
 	var refused *OverloadedError
-	require.ErrorAs(t, p.answers[2].Err, &refused)
+	require.ErrorAs(t, h.answers[2].Err, &refused)
 	assert.Equal(t, OverloadedError{What: "pending fences on the replication", Limit: 2}, *refused)
-	assert.Len(t, p.answers, 1)
-	p.open()
-	assert.Len(t, p.answers, 3)
-	assert.NoError(t, p.answers[0].Err)
-	p.m.fence(3)
-	p.perform()
-	assert.NotContains(t, p.answers, callID(3), "there is room again")
+	assert.Len(t, h.answers, 1)
+	h.open()
+	assert.Len(t, h.answers, 3)
+	assert.NoError(t, h.answers[0].Err)
+	h.m.fence(3)
+	h.perform()
+	assert.NotContains(t, h.answers, callID(3), "there is room again")
 }
 
 // When a producer connection dies, its socket closes. The relay may notice before the death is known, but its reason is
@@ -180,30 +180,30 @@ func TestTheSocketOfADeadConnectionReturnsItsExitReason(t *testing.T) {
 		actors.Killed:   {RoleProducer, actors.Killed},
 		actors.Shutdown: {RoleConsumer, ErrSocketClosed},
 	} {
-		producer, err := sys.Start(t.Context(), settled{})
+		producer, err := sys.Start(t.Context(), stubConsumer{})
 		require.NoError(t, err)
 		producer.Exit(reason)
 		producer.Kill() // who traps exits
 		<-producer.Done()
 		require.ErrorIs(t, producer.Reason(), reason)
-		p := newConsumerConn(&replicationEnv{log: slog.New(slog.DiscardHandler)})
-		p.flight, p.producer = newFlightRecorder(16, flightStart), producer
+		cc := newConsumerConn(&replicationEnv{log: slog.New(slog.DiscardHandler)})
+		cc.flight, cc.producer = newFlightRecorder(16, flightStart), producer
 		process := actortest.NewProbe().Start(t, sys)
-		p.env.replicator.Store(process)
+		cc.env.replicator.Store(process)
 		actortest.Do(t, process, func(c *actors.Context) error {
-			p.relayStopped(c, closed)
-			if p.lost { // its death was not reported in time
-				return p.HandleInfo(c, producerLate{err: io.ErrClosedPipe})
+			cc.handleRelayStopped(c, closed)
+			if cc.lost { // its death was not reported in time
+				return cc.HandleInfo(c, producerLate{err: io.ErrClosedPipe})
 			}
 			return nil
 		})
-		require.NotNil(t, p.crash)
-		assert.Equal(t, want.role, p.crash.Role, "%v", reason)
-		assert.ErrorIs(t, p.crash, want.err)
+		require.NotNil(t, cc.crash)
+		assert.Equal(t, want.role, cc.crash.Role, "%v", reason)
+		assert.ErrorIs(t, cc.crash, want.err)
 	}
 }
 
-// A rebalance that fails with a crash hears of it before the connection spends time on closing everything.
+// A rebalance that fails with a crash learns of it before the connection spends time on closing everything.
 func TestACrashIsToldBeforeTheConnectionExits(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		env.endpoints = func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false }
@@ -215,14 +215,14 @@ func TestACrashIsToldBeforeTheConnectionExits(t *testing.T) {
 		conn.Send(producerLate{err: io.EOF})
 		call := conn.SendRequest(changeStreams{changes: []streamChange{{VB: 1}}})
 		synctest.Wait()
-		told, ok := probe.Received()[len(probe.Received())-1].(consumerCrashed)
+		reported, ok := probe.Received()[len(probe.Received())-1].(consumerCrashed)
 		require.True(t, ok, "the replicator knows why")
 		assert.True(t, conn.Alive())
 		_, done, _ := call.Check()
 		assert.False(t, done, "nothing is decided any more")
 		conn.Send(exitNow{})
 		_, err := call.Wait(t.Context())
-		assert.Equal(t, told.reason, err)
+		assert.Equal(t, reported.reason, err)
 	})
 }
 
@@ -249,14 +249,14 @@ func TestAReplicationThatGivesUpSaysWhy(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
 		busy := gate{Handler: slog.DiscardHandler, message: "link_up", open: make(chan struct{})}
 		env.log = slog.New(busy)
-		news := env.events.Subscribe(16)
-		defer news.Close()
+		events := env.events.Subscribe(16)
+		defer events.Close()
 		replication := start(supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{
 			supervisor.Worker("replicator", func() actors.Process { return newReplicator(env) }),
 		}}))
 		children, err := supervisor.WhichChildren(t.Context(), replication)
 		require.NoError(t, err)
-		r, producer, consumer := children[0].PID, start(settled{}), start(settled{})
+		r, producer, consumer := children[0].PID, start(stubConsumer{}), start(stubConsumer{})
 		answer := r.SendRequest(streamsRequest{changes: []streamChange{{1, opAdd}}})
 		sendOpened(r, producer, consumer)
 		synctest.Wait()
@@ -272,8 +272,8 @@ func TestAReplicationThatGivesUpSaysWhy(t *testing.T) {
 		require.ErrorIs(t, reply.err, boom)
 		<-r.Done()
 		var crash ReplicationCrashed
-		for len(news.C()) > 0 {
-			if e, ok := (<-news.C()).(ReplicationCrashed); ok {
+		for len(events.C()) > 0 {
+			if e, ok := (<-events.C()).(ReplicationCrashed); ok {
 				crash = e
 			}
 		}
@@ -282,7 +282,7 @@ func TestAReplicationThatGivesUpSaysWhy(t *testing.T) {
 }
 
 // mute never answers.
-type mute struct{ settled }
+type mute struct{ stubConsumer }
 
 func (mute) HandleCall(*actors.Context, actors.From, any) error { return nil }
 
@@ -306,7 +306,7 @@ func (l *listener) HandleInfo(_ *actors.Context, msg any) error {
 // A subscriber gets the cause first: a crash is published before the answers that it causes.
 func TestACrashIsToldBeforeItsCallsFail(t *testing.T) {
 	withReplicationEnv(t, func(t *testing.T, env *replicationEnv, start func(actors.Process) *actors.PID) {
-		r, producer, consumer := start(newReplicator(env)), start(settled{}), start(mute{})
+		r, producer, consumer := start(newReplicator(env)), start(stubConsumer{}), start(mute{})
 		sendOpened(r, producer, consumer)
 		synctest.Wait()
 		l := &listener{replicator: r, heard: make(chan any, 8)}

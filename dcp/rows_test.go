@@ -115,7 +115,7 @@ func (p *player) sayf(format string, args ...any) {
 	p.out = append(p.out, fmt.Sprintf(format, args...))
 }
 
-func (p *player) answered(id callID, err error, errs map[uint16]error) {
+func (p *player) handleAnswer(id callID, err error, errs map[uint16]error) {
 	switch {
 	case err != nil:
 		p.sayf("call %d: %v", id, err)
@@ -147,8 +147,8 @@ func eventOf(d *datadriven.TestData) string {
 	return strings.Join(words, " ")
 }
 
-// is reports whether the line begins with these words.
-func (e event) is(words ...string) bool {
+// matches reports whether the line begins with these words.
+func (e event) matches(words ...string) bool {
 	return len(e.words) >= len(words) && slices.Equal(e.words[:len(words)], words)
 }
 
@@ -215,7 +215,7 @@ var (
 func playConnection(p *player) (func(event), func() string) {
 	s := newScript(p.t)
 	var counts machineCounts
-	s.told = func(e RawEffect) {
+	s.reported = func(e RawEffect) {
 		switch e := e.(type) {
 		case RawInject:
 			text := fmt.Sprintf("to %s: %v vb=%d opaque=%v", roleOf(e.To), e.Frame.Opcode(), e.Frame.VBucket(), e.Frame.Opaque())
@@ -224,7 +224,7 @@ func playConnection(p *player) (func(event), func() string) {
 			}
 			p.sayf("%s", text)
 		case RawAnswer:
-			p.answered(e.Call, nil, e.Errs)
+			p.handleAnswer(e.Call, nil, e.Errs)
 		case RawStreamEnded:
 			p.sayf("published: the stream of vb %d has ended: %v", e.VB, e.Reason)
 		case RawShutDone:
@@ -248,7 +248,7 @@ func playConnection(p *player) (func(event), func() string) {
 	}
 	return event, func() string {
 		var state []string
-		for _, v := range s.m.sorted() {
+		for _, v := range s.m.sortedVBuckets() {
 			if v.state != streamNone {
 				text := fmt.Sprintf("%d %v", v.vb, v.state)
 				if v.op != nil && v.op.requested != mcbp.VBucketMissing {
@@ -265,29 +265,29 @@ func playConnection(p *player) (func(event), func() string) {
 func (s *script) play(p *player, e event) {
 	from, engine := sides[e.words[0]]
 	switch {
-	case e.is("stop"):
+	case e.matches("stop"):
 		s.calls++
 		s.stop(s.calls)
-	case e.is("pass"):
-		if s.m.awaits() { // or there is no tick
+	case e.matches("pass"):
+		if s.m.isAwaitingAnswer() { // or there is no tick
 			s.pass(e.duration())
 		}
-	case e.is("hex"):
+	case e.matches("hex"):
 		sent := s.sent[sides[e.words[1]]]
 		p.sayf("%x", []byte(sent[len(sent)-1]))
-	case e.is("connecting"):
+	case e.matches("connecting"):
 		s.m.phase = phaseConnecting
-	case e.is("opened"):
-		s.m.opened(s.now)
+	case e.matches("opened"):
+		s.m.handleOpened(s.now)
 		s.perform()
-	case e.is("live"):
-		told := s.told
-		s.told = nil
+	case e.matches("live"):
+		reported := s.reported
+		s.reported = nil
 		for _, vb := range e.words[1:] {
 			s.live(e.vb(vb), uint32(e.vb(vb))+1)
 		}
-		s.told = told
-	case e.is("call"):
+		s.reported = reported
+	case e.matches("call"):
 		var changes []streamChange
 		for _, word := range e.words[1:] {
 			kind, vb, _ := strings.Cut(word, "=")
@@ -296,7 +296,7 @@ func (s *script) play(p *player, e event) {
 		s.request(changes...)
 	case engine:
 		packet := packetOf(e, func(op mcbp.Opcode, vb uint16) mcbp.Frame { return s.last(from, op, vb) })
-		verdict := s.m.frame(from, packet.Frame(), s.now)
+		verdict := s.m.handleFrame(from, packet.Frame(), s.now)
 		p.sayf("%s", map[relay.Verdict]string{relay.Pass: "pass", relay.Drop: "drop"}[verdict])
 		s.perform()
 	default:
@@ -349,16 +349,16 @@ func packetOf(e event, last func(op mcbp.Opcode, vb uint16) mcbp.Frame) *mcbp.Pa
 }
 
 func playReplicator(p *player) (func(event), func() string) {
-	post := newPost(p.t)
+	harness := newReplicatorHarness(p.t)
 	var calls callID
-	post.told = func(e RawEffect) {
+	harness.reported = func(e RawEffect) {
 		switch e := e.(type) {
 		case RawJoin:
 			p.sayf("joins the two sockets")
 		case RawForward:
 			p.sayf("to the connection: call %d", e.Call)
 		case RawReply:
-			p.answered(e.Call, e.Err, e.Errs)
+			p.handleAnswer(e.Call, e.Err, e.Errs)
 		case RawPublish:
 			text := strings.TrimPrefix(fmt.Sprintf("%T", e.Event), "dcp.")
 			if crash, ok := e.Event.(ReplicationCrashed); ok {
@@ -370,41 +370,41 @@ func playReplicator(p *player) (func(event), func() string) {
 		}
 	}
 	event := func(e event) {
-		post.t = e.t
+		harness.t = e.t
 		switch {
-		case e.is("open", "former"):
-			post.m.opened(e.words[2], new(actors.PID), post.now)
-		case e.is("open", "consumer"):
-			post.m.opened(RoleConsumer, post.consumer, post.now)
-		case e.is("open", "producer"):
-			post.m.opened(RoleProducer, post.producer, post.now)
-		case e.is("call"):
+		case e.matches("open", "former"):
+			harness.m.handleOpened(e.words[2], new(actors.PID), harness.now)
+		case e.matches("open", "consumer"):
+			harness.m.handleOpened(RoleConsumer, harness.consumer, harness.now)
+		case e.matches("open", "producer"):
+			harness.m.handleOpened(RoleProducer, harness.producer, harness.now)
+		case e.matches("call"):
 			calls++
-			post.request(calls)
-		case e.is("fence"):
+			harness.request(calls)
+		case e.matches("fence"):
 			calls++
-			post.m.fence(calls)
-		case e.is("answer"):
-			post.m.answered(callID(e.number(e.words[1])), e.refusals())
-		case e.is("down"):
+			harness.m.fence(calls)
+		case e.matches("answer"):
+			harness.m.handleAnswer(callID(e.number(e.words[1])), e.refusals())
+		case e.matches("down"):
 			reason, known := map[string]error{"shutdown": actors.Shutdown, "killed": actors.Killed, "fenced": ErrFenced}[e.detail]
 			if !known {
 				reason = &CrashError{Role: e.words[1], Err: errors.New(e.detail)}
 			}
-			post.down(e.words[1], reason)
-		case e.is("restart"):
-			post.restart()
+			harness.down(e.words[1], reason)
+		case e.matches("restart"):
+			harness.restart()
 		default:
 			require.Fail(e.t, "unknown event", "%v", e.words)
 		}
-		post.perform()
+		harness.perform()
 	}
 	return event, func() string { return "" }
 }
 
 func playManager(p *player) (func(event), func() string) {
-	d := newDesk(p.t)
-	d.told = func(e managerEffect) {
+	h := newManagerHarness(p.t)
+	h.reported = func(e managerEffect) {
 		switch e := e.(type) {
 		case startReplication:
 			p.sayf("starts %s", connectionWord(e.key))
@@ -420,18 +420,18 @@ func playManager(p *player) (func(event), func() string) {
 			}
 			p.sayf("to %s: %s", connectionWord(e.key), strings.Join(changes, ", "))
 		case answerManager:
-			p.answered(e.call, e.err, nil)
+			p.handleAnswer(e.call, e.err, nil)
 		case publishManager:
 			p.sayf("published: %s", strings.TrimPrefix(fmt.Sprintf("%T", e.event), "dcp."))
 		}
 	}
 	event := func(e event) {
-		d.t = e.t
-		d.play(e)
-		d.perform()
+		h.t = e.t
+		h.play(e)
+		h.perform()
 	}
 	return event, func() string {
-		status := d.m.status()
+		status := h.m.status()
 		var state []string
 		for _, vb := range slices.Sorted(maps.Keys(status.Desired)) {
 			state = append(state, fmt.Sprintf("%d=%s", vb, status.Desired[vb]))
@@ -452,7 +452,7 @@ func connectionWord(key replicationKey) string {
 }
 
 // play handles one event of a manager.
-func (d *desk) play(e event) {
+func (h *managerHarness) play(e event) {
 	streams := map[uint16]string{}
 	for _, word := range e.words[1:] {
 		if vb, node, ok := strings.Cut(word, "="); ok {
@@ -461,49 +461,49 @@ func (d *desk) play(e event) {
 	}
 	switch e.words[0] {
 	case "connections":
-		d.m.conns = int(e.number(e.words[1]))
+		h.m.conns = int(e.number(e.words[1]))
 	case "apply":
-		d.apply(1, "", streams)
+		h.apply(1, "", streams)
 	case "retain":
-		d.retain(1, "", streams)
+		h.retain(1, "", streams)
 	case "want":
-		d.want(1, streams)
+		h.want(1, streams)
 	case "takeover":
-		d.takeover(1, "move", e.vb(e.words[1]), e.words[2])
+		h.takeover(1, "move", e.vb(e.words[1]), e.words[2])
 	case "pass":
-		d.now = d.now.Add(e.duration())
-		d.m.tick(d.now)
+		h.now = h.now.Add(e.duration())
+		h.m.tick(h.now)
 	default:
 		node, conn, _ := strings.Cut(e.words[0], "/")
 		key := replicationKey{producer: node}
 		if conn != "" {
 			key.conn = int(e.number(conn))
 		}
-		d.report(key, e)
+		h.report(key, e)
 	}
 }
 
 // report handles an event of a replication.
-func (d *desk) report(key replicationKey, e event) {
+func (h *managerHarness) report(key replicationKey, e event) {
 	switch e.words[1] {
 	case "answers":
-		i := slices.IndexFunc(d.sent, func(c callReplicator) bool { return c.key == key })
+		i := slices.IndexFunc(h.sent, func(c callReplicator) bool { return c.key == key })
 		require.GreaterOrEqual(e.t, i, 0, "%v has no call", key)
 		if len(e.words) == 3 {
-			i = len(d.sent) - 1
+			i = len(h.sent) - 1
 		}
-		d.sent[0], d.sent[i] = d.sent[i], d.sent[0]
+		h.sent[0], h.sent[i] = h.sent[i], h.sent[0]
 		errs := e.refusals()
 		for vb, err := range errs {
-			errs[vb] = d.m.replicationOf(key).wrap(err)
+			errs[vb] = h.m.replicationOf(key).wrap(err)
 		}
-		d.replicatorAnswer(errs, nil)
+		h.replicatorAnswer(errs, nil)
 	case "up":
-		d.m.replicationIsUp(key, 1, d.now)
+		h.m.replicationIsUp(key, 1, h.now)
 	case "gives":
-		d.m.replicationGone(key, errors.New("gave up"), d.now)
+		h.m.handleReplicationGone(key, errors.New("gave up"), h.now)
 	case "ends":
-		d.m.streamEnded(key, e.vb(e.words[2]), d.now)
+		h.m.handleStreamEnded(key, e.vb(e.words[2]), h.now)
 	default:
 		require.Fail(e.t, "unknown event", "%v", e.words)
 	}

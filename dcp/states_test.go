@@ -21,7 +21,7 @@ import (
 
 // Differs: the time is read from the relays on demand, exact to the last read. Judging a node's health from it is left to callers.
 func TestState_2_12_heard_TheStatusSaysWhenEachNodeLastSentData(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		actortest.Elapse(time.Minute)
 		heard := func() map[string]time.Time {
@@ -59,14 +59,14 @@ func TestState_2_9_connection_count_IsAnOptionFrom1To64(t *testing.T) {
 		_, err := Options{Bucket: "orders", Consumer: "n1", Endpoints: nobody, Connections: n}.validate()
 		require.ErrorContains(t, err, "Connections")
 	}
-	d := newDesk(t)
-	d.m.conns = 4
-	assert.Equal(t, replicationKey{"n1", 3}, d.m.key("n1", 1023))
+	h := newManagerHarness(t)
+	h.m.conns = 4
+	assert.Equal(t, replicationKey{"n1", 3}, h.m.key("n1", 1023))
 }
 
 // A restarted manager must know how many connections there are.
 func TestAManagerThatWasStartedAnewKnowsItsConnections(t *testing.T) {
-	onStage(t, func(s *stage) { s.conns = 4 }, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.conns = 4 }, func(s *scriptedCluster) {
 		s.up(3)
 		name := ConnectionName("n0", "n1", "orders", 3)
 		require.Equal(t, name, string(s.c.open.Key()))
@@ -92,7 +92,7 @@ func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T
 		"eq_dcpq:replication:n9->n1:orders/3:type", "consumer",
 		"eq_dcpq:replication:n9->n1:orders/3:created", "1",
 	}
-	onStage(t, func(s *stage) { s.nodes["n1"].stats = stats }, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.nodes["n1"].stats = stats }, func(s *scriptedCluster) {
 		var names []string
 		for range 2 {
 			p := next(s, s.nodes["n1"].opened)
@@ -110,7 +110,7 @@ func TestState_2_10_left_over_ConnectionsOfEarlierManagersAreClosed(t *testing.T
 
 // Differs: both processes exist before their sockets.
 func TestState_2_5_start_ProcessesExistBeforeTheirSockets(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		for _, n := range s.nodes {
 			n.mu.Lock()
 			n.hanging = true
@@ -130,7 +130,7 @@ func TestState_2_5_start_ProcessesExistBeforeTheirSockets(t *testing.T) {
 
 // Frames are passed on whole and in order, however the bytes were split.
 func TestState_2_5_data_chunk_FramesAreRelayedWholeAndInOrder(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		var sent []mcbp.Frame
 		for i := range 50 {
@@ -160,7 +160,7 @@ func toBytes(frames []mcbp.Frame) (all [][]byte) {
 // Differs: there are more valid magics (k2, k3). An invalid one crashes the end that read it.
 func TestState_2_5_bad_magic_CrashesTheEndThatReadIt(t *testing.T) {
 	for _, role := range []string{RoleConsumer, RoleProducer} {
-		onStage(t, nil, func(s *stage) {
+		withScriptedCluster(t, nil, func(s *scriptedCluster) {
 			s.up(0)
 			from := s.c
 			if role == RoleProducer {
@@ -177,7 +177,7 @@ func TestState_2_5_bad_magic_CrashesTheEndThatReadIt(t *testing.T) {
 
 func TestState_2_5_closed_AClosedSocketCrashesItsConnection(t *testing.T) {
 	for _, role := range []string{RoleConsumer, RoleProducer} {
-		onStage(t, nil, func(s *stage) {
+		withScriptedCluster(t, nil, func(s *scriptedCluster) {
 			s.up(0)
 			closed := s.c
 			if role == RoleProducer {
@@ -202,7 +202,7 @@ func TestState_2_5_closed_AClosedSocketCrashesItsConnection(t *testing.T) {
 func TestState_2_5_tls_error_ReachesTheCaller(t *testing.T) { brokenTLS(t, RoleProducer) }
 
 func TestState_2_5_other_AConnectionRefusesUnknownCalls(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		for _, id := range []string{"consumer connection", "producer connection"} {
 			_, err := s.process(id).Call(s.ctx, struct{}{})
@@ -216,7 +216,7 @@ func TestState_2_5_other_AConnectionRefusesUnknownCalls(t *testing.T) {
 func TestState_2_5_frame_log_FramesAreNeverLogged(t *testing.T) {
 	var log bytes.Buffer
 	handler := slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug - 8})
-	onStage(t, func(s *stage) { s.log = slog.New(handler) }, func(s *stage) {
+	withScriptedCluster(t, func(s *scriptedCluster) { s.log = slog.New(handler) }, func(s *scriptedCluster) {
 		s.up(0, 1)
 		s.quiet()
 		lines := bytes.Count(log.Bytes(), []byte("\n"))
@@ -224,7 +224,7 @@ func TestState_2_5_frame_log_FramesAreNeverLogged(t *testing.T) {
 			s.p.write(&mcbp.Packet{Opcode: mcbp.OpDCPMutation, Extras: make([]byte, 31)}, endOf(9, uint32(i), mcbp.EndClosed))
 			s.c.write(&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPSetVBucketState})
 		}
-		assert.Len(t, s.c.arrived(), 40)
+		assert.Len(t, s.c.receivedFrames(), 40)
 		assert.Equal(t, lines, bytes.Count(log.Bytes(), []byte("\n")))
 	})
 }
@@ -239,7 +239,7 @@ func TestState_2_7_other_frame_IsRelayedWithoutADecision(t *testing.T) {
 // Differs: the relay passes a frame on only after the decision, so the answer can't come too early. Even the fastest
 // answer completes the takeover.
 func TestState_2_7_order_TheFastestAnswerStillCompletesATakeover(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		done := s.takeover(3)
 		s.replication()
 		add := s.c.read()
@@ -258,7 +258,7 @@ func TestState_2_7_order_TheFastestAnswerStillCompletesATakeover(t *testing.T) {
 }
 
 func TestState_2_8_other_call_AReplicatorRefusesUnknownCalls(t *testing.T) {
-	onStage(t, nil, func(s *stage) {
+	withScriptedCluster(t, nil, func(s *scriptedCluster) {
 		s.up(0)
 		_, err := s.process("replicator").Call(s.ctx, struct{}{})
 		require.ErrorIs(t, err, actors.ErrUnexpectedCall)

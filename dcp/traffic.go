@@ -91,8 +91,8 @@ func (t *traffic) stats(key replicationKey) relay.Stats {
 	return r.stats()
 }
 
-// heard returns when each node last sent something over a replication into consumer.
-func (t *traffic) heard(consumer string) map[string]time.Time {
+// lastHeard returns when each node last sent something over a replication into consumer.
+func (t *traffic) lastHeard(consumer string) map[string]time.Time {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	last := map[string]time.Time{}

@@ -18,19 +18,19 @@ import (
 // transcriptDir has recorded conversations with real engines.
 const transcriptDir = "mcbp/testdata/transcripts"
 
-// recorded is one line of a transcript: a frame between the manager M, the consumer C and the producer P.
-type recorded struct {
+// transcriptLine is one line of a transcript: a frame between the manager M, the consumer C and the producer P.
+type transcriptLine struct {
 	from, to byte
 	frame    mcbp.Frame
 	note     string
 }
 
-func readTranscript(t *testing.T, name string) []recorded {
+func readTranscript(t *testing.T, name string) []transcriptLine {
 	t.Helper()
 	file, err := os.Open(filepath.Join(transcriptDir, name+".txt"))
 	require.NoError(t, err)
 	defer file.Close()
-	var lines []recorded
+	var lines []transcriptLine
 	scan := bufio.NewScanner(file)
 	scan.Buffer(nil, 1<<20)
 	for scan.Scan() {
@@ -39,9 +39,9 @@ func readTranscript(t *testing.T, name string) []recorded {
 		case len(fields) == 3 && len(fields[1]) == 3:
 			raw, err := hex.DecodeString(fields[2])
 			require.NoError(t, err)
-			lines = append(lines, recorded{from: fields[1][0], to: fields[1][2], frame: raw})
+			lines = append(lines, transcriptLine{from: fields[1][0], to: fields[1][2], frame: raw})
 		case len(fields) > 1 && fields[1] == "#":
-			lines = append(lines, recorded{note: strings.Join(fields[2:], " ")})
+			lines = append(lines, transcriptLine{note: strings.Join(fields[2:], " ")})
 		}
 	}
 	require.NoError(t, scan.Err())
@@ -79,16 +79,16 @@ func isOwnRequest(f mcbp.Frame) bool {
 func isHandshake(f mcbp.Frame) bool { return strings.HasPrefix(f.Opaque().String(), "0000100") }
 
 // run stops where the machine crashes and returns the number of lines it took.
-func (r *replay) run(lines []recorded) int {
+func (r *replay) run(lines []transcriptLine) int {
 	for i, line := range lines {
 		switch {
 		case line.frame == nil || isHandshake(line.frame):
 		case line.from == 'M':
 			if line.frame.Opcode() == mcbp.OpDCPAddStream || line.frame.Opcode() == mcbp.OpDCPCloseStream {
-				r.asked(line, lines)
+				r.replayRequest(line, lines)
 			}
 		default:
-			r.relayed(line)
+			r.replayFrame(line)
 		}
 		if r.crash != nil {
 			return i + 1
@@ -97,9 +97,9 @@ func (r *replay) run(lines []recorded) int {
 	return len(lines)
 }
 
-// asked makes the recording's request to the machine if the machine supports it: it closes a stream on both sides or
+// replayRequest makes the recording's request to the machine if the machine supports it: it closes a stream on both sides or
 // not at all.
-func (r *replay) asked(line recorded, all []recorded) {
+func (r *replay) replayRequest(line transcriptLine, all []transcriptLine) {
 	f := line.frame
 	if _, done := r.ours[f.Opaque()]; done {
 		return
@@ -124,7 +124,7 @@ func (r *replay) asked(line recorded, all []recorded) {
 	}
 }
 
-func sentTo(lines []recorded, opaque mcbp.Opaque, to byte) bool {
+func sentTo(lines []transcriptLine, opaque mcbp.Opaque, to byte) bool {
 	for _, l := range lines {
 		if l.frame != nil && l.from == 'M' && l.to == to && l.frame.Opaque() == opaque {
 			return true
@@ -133,7 +133,7 @@ func sentTo(lines []recorded, opaque mcbp.Opaque, to byte) bool {
 	return false
 }
 
-func (r *replay) relayed(line recorded) {
+func (r *replay) replayFrame(line transcriptLine) {
 	from, to := relay.Consumer, byte('P')
 	if line.from == 'P' {
 		from, to = relay.Producer, 'C'
@@ -158,7 +158,7 @@ func (r *replay) relayed(line recorded) {
 	case relay.ActionDrop:
 		verdict = relay.Drop
 	case relay.ActionAsk:
-		verdict = r.m.frame(from, f, r.now)
+		verdict = r.m.handleFrame(from, f, r.now)
 		r.perform()
 	}
 	if verdict == relay.Pass {
@@ -177,7 +177,7 @@ func (r *replay) vbOf(opaque mcbp.Opaque) uint16 {
 }
 
 // requirePassed compares the frames that the machine forwarded with those in the recording.
-func (r *replay) requirePassed(lines []recorded, whole bool) {
+func (r *replay) requirePassed(lines []transcriptLine, whole bool) {
 	for _, to := range []byte{'C', 'P'} {
 		var want []string
 		for _, l := range lines {
@@ -273,4 +273,4 @@ func TestTranscriptsOfACloseWhileAdding(t *testing.T) {
 	}
 }
 
-func (l recorded) reason() mcbp.EndReason { return mcbp.EndReason(l.frame.Extras()[3]) }
+func (l transcriptLine) reason() mcbp.EndReason { return mcbp.EndReason(l.frame.Extras()[3]) }

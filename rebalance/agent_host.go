@@ -116,6 +116,6 @@ func (a *Agent) closedError() error {
 
 // Status returns the agent's current status.
 func (a *Agent) Status() AgentStatus {
-	is := a.host.Status()
-	return AgentStatus{Node: a.host.Node, Cluster: is.Cluster, Silence: is.Silence, Orphaned: is.Orphaned}
+	status := a.host.Status()
+	return AgentStatus{Node: a.host.Node, Cluster: status.Cluster, Silence: status.Silence, Orphaned: status.Orphaned}
 }

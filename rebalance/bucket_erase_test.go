@@ -47,8 +47,8 @@ func (fc *fakeCluster) requireErased(deleted bool) {
 	if deleted {
 		_, err := fc.cluster.buckets.Get(fc.t.Context(), "orders")
 		require.ErrorIs(fc.t, err, store.ErrNotFound)
-		for node, is := range fc.world.nodes {
-			require.False(fc.t, is.exists, node)
+		for node, fake := range fc.world.nodes {
+			require.False(fc.t, fake.exists, node)
 		}
 		require.NoError(fc.t, fc.cluster.CreateBucket(fc.t.Context(), BucketConfig{Name: "orders", VBuckets: len(fc.before), Replicas: 1}))
 	}
@@ -217,17 +217,17 @@ func TestAManagerThatDiesAtAnyPointOfAnErasure(t *testing.T) {
 	long.Only(t)
 	everyPointOfAnErasure(t, func(t *testing.T, fc *fakeCluster, deletes bool, at int) {
 		reached := fc.hangAt(at)
-		told := make(chan struct{})
+		reported := make(chan struct{})
 		go func() {
 			_, _ = fc.erase(context.Background(), deletes, DiscardDocuments())
-			close(told)
+			close(reported)
 		}()
 		select {
 		case <-reached:
-		case <-told:
+		case <-reported:
 		}
 		fc.close()
-		<-told
+		<-reported
 		fc.world.setGate(nil)
 		require.NoError(t, fc.reopen())
 		synctest.Wait()

@@ -140,39 +140,39 @@ func (c *Cluster) stateSet(bucket, node string, s workercmd.CopyState) {
 	c.events.Publish(VBucketStateSet{Bucket: bucket, Node: node, VB: s.VB, State: s.State, Topology: s.Topology, At: time.Now()})
 }
 
-// nodeChanged reports a node's new status to everything that depends on it. A rebalance comes first, so that it fails with the cause
+// handleNodeChanged reports a node's new status to everything that depends on it. A rebalance comes first, so that it fails with the cause
 // and not with a consequence.
-func (c *Cluster) nodeChanged(is health.Change) {
-	changed := NodeChanged{Before: nodes.NodeStatus(is.Before), After: nodes.NodeStatus(is.After), At: time.Now()}
+func (c *Cluster) handleNodeChanged(change health.Change) {
+	changed := NodeChanged{Before: nodes.NodeStatus(change.Before), After: nodes.NodeStatus(change.After), At: time.Now()}
 	c.nodesChanged.Publish(changed)
 	switch {
-	case is.After.Gone():
-		c.router.Silent(is.After.Name, nodes.DownError(changed.After, nil))
-	case is.Before.State == NodeDown: // it may still be loading its buckets
-		c.returned(is.After.Name)
+	case change.After.Gone():
+		c.router.Silent(change.After.Name, nodes.DownError(changed.After, nil))
+	case change.Before.State == NodeDown: // it may still be loading its buckets
+		c.handleNodeReturn(change.After.Name)
 	}
 	c.events.Publish(changed)
 }
 
-// agentChanged is called when a node's agent was reached or lost, or has refused this manager.
-func (c *Cluster) agentChanged(is remote.Peer) {
+// handleAgentChanged is called when a node's agent was reached or lost, or has refused this manager.
+func (c *Cluster) handleAgentChanged(peer remote.Peer) {
 	var replaced *ReplacedError
-	if errors.As(is.Err, &replaced) {
+	if errors.As(peer.Err, &replaced) {
 		c.leadership.Lost(replaced)
 	}
-	if node, _ := c.members.Get(is.Node); node.Agent == "" {
+	if node, _ := c.members.Get(peer.Node); node.Agent == "" {
 		return // it was only queried, or is no longer used
 	}
-	changed := AgentChanged{Node: is.Node, Agent: nodes.AgentStatus(is), At: time.Now()}
-	c.log.With("part", "agents").Info("agent_changed", "node", is.Node, "state", string(changed.Agent.State), "reason", changed.Agent.Reason)
+	changed := AgentChanged{Node: peer.Node, Agent: nodes.AgentStatus(peer), At: time.Now()}
+	c.log.With("part", "agents").Info("agent_changed", "node", peer.Node, "state", string(changed.Agent.State), "reason", changed.Agent.Reason)
 	c.events.Publish(changed)
-	if member, ok := c.members.Member(is.Node); ok && member.Membership == FailedOver && is.State == remote.Connected {
-		c.nodesReturned.Publish(nodes.NodeReturned{Node: is.Node}) // its engine may still serve clients
+	if member, ok := c.members.Member(peer.Node); ok && member.Membership == FailedOver && peer.State == remote.Connected {
+		c.nodesReturned.Publish(nodes.NodeReturned{Node: peer.Node}) // its engine may still serve clients
 	}
 }
 
-// returned cancels the backoff of all attempts to reach a node.
-func (c *Cluster) returned(node string) {
+// handleNodeReturn cancels the backoff of all attempts to reach a node.
+func (c *Cluster) handleNodeReturn(node string) {
 	c.connections.Returned(node)
 	c.router.Returned(node)
 }
@@ -193,11 +193,11 @@ func (c *Cluster) tree() supervisor.Spec {
 					worker(cache.Name, func() actors.Process {
 						return &cache.Process{Buckets: c.buckets.Buckets, Nodes: c.nodes, Log: c.log.With("part", cache.Name)}
 					}),
-					worker(planner.OutlookName, func() actors.Process {
-						return &planner.OutlookProcess{Outlook: c.inspector.Outlook, Planner: c.planner, Log: c.log.With("part", "planner")}
+					worker(planner.ForecasterName, func() actors.Process {
+						return &planner.ForecastProcess{Forecaster: c.inspector.Forecaster, Planner: c.planner, Log: c.log.With("part", "planner")}
 					}),
 					worker(nodes.WatcherName, func() actors.Process {
-						return c.nodes.Watcher(c.publisher, c.maintenance, c.returned, c.nodesReturned)
+						return c.nodes.Watcher(c.publisher, c.maintenance, c.handleNodeReturn, c.nodesReturned)
 					}),
 					worker(janitor.Name, c.janitor.Process),
 					worker(orchestrator.Name, c.control.Process),
@@ -240,7 +240,7 @@ func (c *Cluster) takeTerm(ctx context.Context) error {
 		}
 	}
 	generation, err := c.buckets.Generation(ctx)
-	c.nodes.Age.Generation.Store(generation)
+	c.nodes.Staleness.Generation.Store(generation)
 	return err
 }
 
@@ -332,9 +332,9 @@ func (c *Cluster) ResumesRebalances() bool { return c.control.Resumes() }
 // A move that is interrupted during its takeover may leave its vbucket unavailable until the next
 // Open. If that won't follow soon, call [Run.Stop] on [Cluster.CurrentRun] first.
 //
-// Calls that are under way fail with [ErrClosed]. A second Close only waits for anything that is still running.
+// Calls that are in progress fail with [ErrClosed]. A second Close only waits for anything that is still running.
 func (c *Cluster) Close(ctx context.Context) error {
-	running := !c.closed()
+	running := !c.isClosed()
 	c.calls.cancel()
 	err := c.root.Stop(ctx, actors.Shutdown)
 	if !c.root.Alive() {
@@ -355,7 +355,7 @@ func (c *Cluster) Close(ctx context.Context) error {
 	return errors.Join(err, c.closeStore())
 }
 
-// JanitorRuns returns how many times the janitor has run, for whatever reason.
+// JanitorRuns returns how many times the janitor has run, for any reason.
 func (c *Cluster) JanitorRuns() int { return c.janitor.Runs() }
 
 // Map returns the current map of a bucket.

@@ -110,7 +110,7 @@ func (c *Cluster) erase(ctx context.Context, bucket string, deletes bool, option
 // AdoptOption is an option of [Cluster.Adopt].
 type AdoptOption func(*adoption)
 
-// AdoptWithout lets Adopt proceed without nodes that are gone for good. If one of them had the newest map, that map is lost.
+// AdoptWithout lets Adopt proceed without nodes that are permanently gone. If one of them had the newest map, that map is lost.
 func AdoptWithout(nodes ...string) AdoptOption { return func(a *adoption) { a.without = nodes } }
 
 // AdoptAfterDisaster is for a store that the nodes in [AdoptWithout] may have outlived. No replica counts as in sync until it has caught up again,

@@ -12,9 +12,9 @@ import (
 )
 
 // Every method of a Cluster that can fail goes through [Cluster.do] or [ask]. Arguments that have slices, maps or pointers are copied first, because
-// the work may go on after the call has returned.
+// the work may continue after the call has returned.
 
-// calls are the calls of the API that are under way.
+// calls are the calls of the API that are in progress.
 type calls struct {
 	// closing is set when Close begins.
 	closing atomic.Bool
@@ -49,7 +49,7 @@ func (c *calls) leave(cancel *context.CancelCauseFunc) {
 	}
 }
 
-// cancel refuses new calls, and cancels those that are under way.
+// cancel refuses new calls, and cancels those that are in progress.
 func (c *calls) cancel() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -75,14 +75,14 @@ func (c *calls) wait(ctx context.Context) error {
 	}
 }
 
-// closed reports whether the cluster is being closed, or has stopped by itself.
-func (c *Cluster) closed() bool { return c.calls.closing.Load() || !c.root.Alive() }
+// isClosed reports whether the cluster is being closed, or has stopped by itself.
+func (c *Cluster) isClosed() bool { return c.calls.closing.Load() || !c.root.Alive() }
 
 // do runs a call, unless the cluster is closed. Close cancels the call and waits for it, so that nothing is changed after Close has returned.
 func (c *Cluster) do(ctx context.Context, call func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	if c.closed() || !c.calls.enter(&cancel) {
+	if c.isClosed() || !c.calls.enter(&cancel) {
 		return ErrClosed
 	}
 	defer c.calls.leave(&cancel)
@@ -111,7 +111,7 @@ func ask[T any](ctx context.Context, c *Cluster, call func(context.Context) (T, 
 
 // closedError adds [ErrClosed] to an error if the cluster has been closed.
 func (c *Cluster) closedError(err error) error {
-	if err != nil && c.closed() && !errors.Is(err, ErrClosed) {
+	if err != nil && c.isClosed() && !errors.Is(err, ErrClosed) {
 		return fmt.Errorf("%w: %w", ErrClosed, err)
 	}
 	return err

@@ -154,9 +154,9 @@ func (c *Cluster) SetAutoFailover(ctx context.Context, s AutoFailoverSettings) e
 // AutoFailover returns the state of automatic failover. It has the settings, and says whether the nodes that are currently down will be failed over
 // and when replicas will be rebuilt.
 func (c *Cluster) AutoFailover() AutoFailover {
-	is := c.autoFailover.Status()
-	is.Warning = c.autoFailover.Warning()
-	return deep.Copy(is)
+	auto := c.autoFailover.Status()
+	auto.Warning = c.autoFailover.Warning()
+	return deep.Copy(auto)
 }
 
 // ResetAutoFailover sets the count of automatic failovers to 0, so that more are allowed. A complete rebalance of all buckets does that too.

@@ -74,7 +74,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 			})
 			child, err = dcp.Child("replications", dcp.Options{
 				Bucket: bucket, Consumer: node, Endpoints: c.members.Endpoint, Limits: s.Limits.Replication, RequireTraffic: true,
-				Connections: s.Connections, Log: health.ReplicationLog(c.log, c.gone), Events: events,
+				Connections: s.Connections, Log: health.ReplicationLog(c.log, c.isGone), Events: events,
 				SupervisorEvents: c.supervisorEvents, Metrics: c.config.Metrics,
 			}, func(m *dcp.Manager) { manager = m })
 			return child, manager, err
@@ -82,7 +82,7 @@ func (c *Cluster) sockets() bucketworker.Options {
 	}
 }
 
-func (c *Cluster) gone(node string) bool { return c.health.Node(node).Gone() }
+func (c *Cluster) isGone(node string) bool { return c.health.Node(node).Gone() }
 
 func newCluster(config Config, documents *store.Buckets, connect network) *Cluster {
 	dialer := resolve.New(config.Dial, config.LookupHost)
@@ -112,16 +112,16 @@ func newCluster(config Config, documents *store.Buckets, connect network) *Clust
 		Nodes:   func() []string { return settings.NamesOf(c.members.All()) },
 		Buckets: func(node string) []string { return c.router.Buckets(node) }, Heard: func() map[string]time.Time { return c.router.Heard() },
 		Former: c.formerBuckets, Frozen: c.limits.Frozen, Log: config.Log,
-		Silent: func(is health.Node) error { return nodes.DownError(nodes.NodeStatus(is), nil) }, Changed: c.nodeChanged,
+		Silent: func(node health.Node) error { return nodes.DownError(nodes.NodeStatus(node), nil) }, Changed: c.handleNodeChanged,
 	})
 	c.route(documents, connect(c))
 	c.users = c.newUsers()
 	c.nodes = c.newNodes(documents)
 	c.maintenance = catalog.KeepMaintenance(c.store)
 	c.publisher = publish.New(publish.Options{
-		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Age.Generation.Load,
+		System: c.system, Buckets: documents, Nodes: c.members.ClientNodes, Guard: c.nodes.Guard.ForPublisher(), Generation: c.nodes.Staleness.Generation.Load,
 		Locks: c.nodes.ListLocks, Send: c.nodes.Guard.SendFor(nodes.Publish), Limit: config.Limits.Query, TLS: settings.Encrypted(&config), Log: config.Log,
-		Gone: c.gone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
+		Gone: c.isGone, Cluster: func() string { return c.nodes.Engines.Identity.Load().UUID },
 	})
 	c.buckets = &catalog.Buckets{Buckets: documents, Events: c.events, Publisher: c.publisher}
 	c.planner = &planner.Planner{
@@ -227,7 +227,7 @@ func (c *Cluster) newRemote(documents *store.Buckets, local *bucketworker.Pool) 
 		},
 		Limit: local.Limit, Errors: &catalog.PeerErrors, Public: nodes.PublicAgentError,
 		Events: c.replicationEvents, SupervisorEvents: c.supervisorEvents, Announce: c.announce, StateSet: c.stateSet,
-		Changed: c.agentChanged, Log: c.config.Log,
+		Changed: c.handleAgentChanged, Log: c.config.Log,
 	})
 }
 
@@ -263,7 +263,7 @@ func (c *Cluster) newJanitor(snapshot *orchestrator.Snapshot) *janitor.Janitor {
 	n := c.nodes
 	return janitor.New(&janitor.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Members: c.members, Buckets: c.buckets, Store: c.store, DivergedFolder: c.config.DivergedFolder,
-		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
+		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Engines: n.Engines, Eraser: n.Eraser, Router: c.router,
 		Retirer: n.Retirer, Guard: n.Guard, Health: c.health, Needed: n.Needed(c.nodesChanged),
 		Publisher: c.publisher, Events: c.events, Ended: snapshot.JanitorEnded, Maintenance: c.maintenance,
 		Polls: c.health.Connect != nil, // scripted networks expect only the requests that their tests cause
@@ -275,7 +275,7 @@ func (c *Cluster) newControl(snapshot *orchestrator.Snapshot) *orchestrator.Cont
 	return orchestrator.New(&orchestrator.Parts{
 		System: c.system, Limits: c.limits, Log: c.log, Settings: &c.settings, Throttle: &c.throttle, Store: c.store,
 		Members: c.members, Buckets: c.buckets,
-		Age: n.Age, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser,
+		Staleness: n.Staleness, Workers: n.Workers, Creator: n.Creator, Demoter: n.Demoter, Durable: &n.Durable, Engines: n.Engines, Eraser: n.Eraser,
 		Router: c.router, Retirer: n.Retirer, Guard: n.Guard, Leadership: c.leadership, NodeStatuses: n.NodeStatuses, Warmups: n.Warmups,
 		Events: c.events, ReplicationEvents: c.replicationEvents, NodesChanged: c.nodesChanged, NodesReturned: c.nodesReturned,
 		Rebalances: &rebalancer.Parts{

@@ -36,7 +36,7 @@ func (c *Cluster) State(ctx context.Context) (State, error) {
 	return ask(ctx, c, c.control.State)
 }
 
-// SetThrottle throttles rebalances from now on, including the current one, until the cluster is closed. Moves under way are
+// SetThrottle throttles rebalances from now on, including the current one, until the cluster is closed. Moves in progress are
 // not affected.
 // Use [Cluster.KeepThrottle] if the throttle should also apply after the next [Open].
 func (c *Cluster) SetThrottle(ctx context.Context, throttle Throttle) error {
@@ -149,49 +149,49 @@ func (c *Cluster) Maintenance() *Maintenance { return deep.Copy(c.maintenance.No
 // Run is the handle on one rebalance. Its methods may be called from any goroutine, and also after the rebalance has ended.
 type Run orchestrator.Run
 
-func (r *Run) is() *orchestrator.Run { return (*orchestrator.Run)(r) }
+func (r *Run) start() *orchestrator.Run { return (*orchestrator.Run)(r) }
 
 // Started is when the rebalance was accepted.
-func (r *Run) Started() time.Time { return r.is().Started() }
+func (r *Run) Started() time.Time { return r.start().Started() }
 
 // ID identifies the rebalance in its report and in every line of its log.
-func (r *Run) ID() string { return r.is().ID() }
+func (r *Run) ID() string { return r.start().ID() }
 
 // Progress yields the progress each time it changes, until the rebalance ends. A slow consumer skips outdated values, but always gets
 // the last one.
-func (r *Run) Progress() iter.Seq[Progress] { return copies(r.is().Progress()) }
+func (r *Run) Progress() iter.Seq[Progress] { return copies(r.start().Progress()) }
 
 // Wait returns the report once the rebalance has ended, no matter how. It fails only if ctx ends, with [ErrClosed] if the cluster was closed
 // first, or with the orchestrator's exit reason if the orchestrator died.
 func (r *Run) Wait(ctx context.Context) (*Report, error) {
-	report, err := r.is().Wait(ctx)
+	report, err := r.start().Wait(ctx)
 	return deep.Copy(report), err
 }
 
 // Stop stops the rebalance and waits until it has ended. Moves that are already switching to their new chain finish first. It is not an error
 // if the rebalance has already ended; the report has the outcome.
-func (r *Run) Stop(ctx context.Context) error { return r.is().Stop(ctx) }
+func (r *Run) Stop(ctx context.Context) error { return r.start().Stop(ctx) }
 
-// Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves under way are finished. When
+// Pause keeps the rebalance from starting more moves, in this bucket and the next ones. Moves in progress are finished. When
 // Pause returns, no further move will start. Pausing twice is not an error.
 //
 // A pause lasts until [Run.Resume] is called or the rebalance ends: a paused rebalance can still be stopped, or fail. The janitor does not run during
 // a pause. Pause fails with [ErrNotRunning] if the rebalance has ended or is being stopped.
 func (r *Run) Pause(ctx context.Context) error {
-	return r.is().Steer(ctx, rebalancer.PauseMoves{Paused: true})
+	return r.start().Steer(ctx, rebalancer.PauseMoves{Paused: true})
 }
 
 // Resume resumes a paused rebalance. It is not an error if the rebalance is not paused. It fails with the same errors as [Run.Pause].
 func (r *Run) Resume(ctx context.Context) error {
-	return r.is().Steer(ctx, rebalancer.PauseMoves{Paused: false})
+	return r.start().Steer(ctx, rebalancer.PauseMoves{Paused: false})
 }
 
 // AbortMove aborts the move of one vbucket of the current bucket, or cancels it if it has not started. The vbucket stays as
 // it was: same chain, same streams, same topology. The janitor deletes unfinished copies after the rebalance. The other
-// moves go on, and the rebalance ends as [Partial].
+// moves continue, and the rebalance ends as [Partial].
 //
 // AbortMove returns when the move has ended. It fails with an *[AbortRefused] if the vbucket is not being moved or is already switching to its new
 // chain, and with [ErrNotRunning] if the rebalance has ended. Aborting a move twice is not an error.
 func (r *Run) AbortMove(ctx context.Context, bucket string, vb uint16) error {
-	return r.is().Steer(ctx, rebalancer.AbortMove{Bucket: bucket, VB: vb})
+	return r.start().Steer(ctx, rebalancer.AbortMove{Bucket: bucket, VB: vb})
 }

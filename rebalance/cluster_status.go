@@ -92,7 +92,9 @@ func (c *Cluster) Unmet(ctx context.Context, wanted ...Condition) ([]Unmet, erro
 	if err != nil {
 		return nil, err
 	}
-	if len(wanted) == 0 || slices.ContainsFunc(wanted, func(is Condition) bool { return is != Healthy && is != Balanced && is != Settled }) {
+	if len(wanted) == 0 || slices.ContainsFunc(wanted, func(condition Condition) bool {
+		return condition != Healthy && condition != Balanced && condition != Settled
+	}) {
 		return nil, fmt.Errorf("%w: the conditions are %q, must be one or more of Healthy, Balanced and Settled", ErrInvalidSetting, wanted)
 	}
 	return conditions.Unmet(status, wanted...), nil

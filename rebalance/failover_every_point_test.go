@@ -147,17 +147,17 @@ func TestAManagerThatDiesAtAnyPointOfAFailover(t *testing.T) {
 		fc.cluster.janitor.Repairer.Workers = knownDown{fc.cluster.janitor.Repairer.Workers, "n0"}
 		fc.janitor()
 		reached := fc.hangAt(at)
-		told := make(chan struct{})
+		reported := make(chan struct{})
 		go func() {
 			_, _ = fc.cluster.Failover(context.Background(), failoverOf("n0"))
-			close(told)
+			close(reported)
 		}()
 		select {
 		case <-reached:
-		case <-told:
+		case <-reported:
 		}
 		fc.close()
-		<-told
+		<-reported
 		fc.world.setGate(nil)
 		require.NoError(t, fc.reopen())
 		synctest.Wait()

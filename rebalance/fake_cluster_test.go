@@ -44,7 +44,7 @@ func newFakeCluster(t *testing.T, vbuckets int) *fakeCluster {
 // inFakeCluster runs a test on a balanced bucket over three fakes, with another node known.
 func inFakeCluster(t *testing.T, test func(t *testing.T, fc *fakeCluster)) {
 	inFakes(t, 4, 3, BucketConfig{VBuckets: 8, Replicas: 1}, func(t *testing.T, fc *fakeCluster) {
-		synctest.Wait() // the nodes are told of each other, which a new one would join or miss
+		synctest.Wait() // the nodes are notified of each other, which a new one would join or miss
 		fc.addNode()
 		synctest.Wait() // the agents may still be finding out whether their nodes are ready
 		test(t, fc)

@@ -220,8 +220,8 @@ func (r *fakeReplications) point(ctx context.Context, vb uint16, producer string
 	return nil
 }
 
-// broken loses the streams from some producers.
-func (r *fakeReplications) broken(from func(producer string) bool) {
+// breakStreams loses the streams from some producers.
+func (r *fakeReplications) breakStreams(from func(producer string) bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.streams, func(_ uint16, producer string) bool { return from(producer) })
@@ -267,7 +267,7 @@ func (r *fakeReplications) Takeover(ctx context.Context, epoch uint64, _ string,
 	})
 }
 
-// takeover can be broken off at four places: before anything has happened, with both still ready to go on, with nobody
+// takeover can be interrupted at four places: before anything has happened, with both still ready to continue, with nobody
 // active, and after it has succeeded but before that is reported.
 func (r *fakeReplications) takeover(ctx context.Context, vb uint16, producer string) error {
 	if err := r.world.pass(ctx, r.node, "takeover", vb); err != nil {
@@ -297,7 +297,7 @@ func (w *fakeWorld) switchState(node string, vb uint16, state mcbp.VBucketState)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if state == mcbp.VBucketActive {
-		w.activated(node, vb)
+		w.handleActivation(node, vb)
 	}
 	w.nodes[node].copies[vb].state = state
 }

@@ -40,7 +40,7 @@ type fakeWorld struct {
 	failedOver map[string]bool
 	// estimate and seqno, if they are set, say how far a backfill is and what a node's seqnos are.
 	estimate func(vb uint16) kv.Estimate
-	seqno    func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo
+	seqno    func(node string, vb uint16, info kv.SeqnoInfo) kv.SeqnoInfo
 	// replications are those into each node that were started last.
 	replications map[string]*fakeReplications
 	connections  []*fakeKV
@@ -60,7 +60,7 @@ type fakeNode struct {
 	load string
 	// quota is the bucket's memory.
 	quota int64
-	// admits says that clients are let in; cold that the bucket is still being read from disk.
+	// admits says that clients are admitted; cold that the bucket is still being read from disk.
 	admits, cold bool
 	// state is the reported state of a bucket that exists but can't be selected; creates is how many more attempts it takes to create it.
 	state    string
@@ -166,14 +166,14 @@ func (w *fakeWorld) setState(node string, vb uint16, state mcbp.VBucketState, to
 	}
 	if state == mcbp.VBucketActive && c.state != mcbp.VBucketActive {
 		w.branch(c)
-		w.activated(node, vb)
+		w.handleActivation(node, vb)
 	}
 	c.state = state
 	c.topology = topology
 }
 
-// activated is called before a copy becomes active.
-func (w *fakeWorld) activated(node string, vb uint16) {
+// handleActivation is called before a copy becomes active.
+func (w *fakeWorld) handleActivation(node string, vb uint16) {
 	for other, n := range w.nodes {
 		if c := n.copies[vb]; other != node && c != nil && c.state == mcbp.VBucketActive && !w.failedOver[other] {
 			w.violatef("vb %d: %s becomes active while %s is", vb, node, other)
@@ -181,8 +181,8 @@ func (w *fakeWorld) activated(node string, vb uint16) {
 	}
 }
 
-// admitted is called when clients are let in. If a vbucket has two actives, one of them loses its writes.
-func (w *fakeWorld) admitted(node string) {
+// handleAdmission is called when clients are admitted. If a vbucket has two actives, one of them loses its writes.
+func (w *fakeWorld) handleAdmission(node string) {
 	for vb, c := range w.nodes[node].copies {
 		if w.failedOver[node] && c.state == mcbp.VBucketActive {
 			w.violatef("vb %d: clients are let in on %s, which was failed over", vb, node)
@@ -268,13 +268,13 @@ func (w *fakeWorld) write(documents uint64) {
 }
 
 // overrideStats changes what nodes report about backfills and seqnos. With nil, they report the real values.
-func (w *fakeWorld) overrideStats(estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
+func (w *fakeWorld) overrideStats(estimate func(vb uint16) kv.Estimate, seqno func(node string, vb uint16, info kv.SeqnoInfo) kv.SeqnoInfo) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.estimate, w.seqno = estimate, seqno
 }
 
-func (w *fakeWorld) statOverrides() (func(vb uint16) kv.Estimate, func(node string, vb uint16, is kv.SeqnoInfo) kv.SeqnoInfo) {
+func (w *fakeWorld) statOverrides() (func(vb uint16) kv.Estimate, func(node string, vb uint16, info kv.SeqnoInfo) kv.SeqnoInfo) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.estimate, w.seqno
@@ -299,7 +299,7 @@ func (w *fakeWorld) restart(node string) {
 	into := maps.Clone(w.replications)
 	w.mu.Unlock()
 	for consumer, r := range into {
-		r.broken(func(producer string) bool { return consumer == node || producer == node })
+		r.breakStreams(func(producer string) bool { return consumer == node || producer == node })
 	}
 	w.reconnect(node)
 }
@@ -356,11 +356,11 @@ func (k *fakeKV) pass(ctx context.Context, what string, vb uint16) error {
 	if err := k.world.pass(ctx, k.node, what, vb); err != nil {
 		return err
 	}
-	return k.selected()
+	return k.selectError()
 }
 
-// selected is how a node refuses to select a bucket.
-func (k *fakeKV) selected() error {
+// selectError is how a node refuses to select a bucket.
+func (k *fakeKV) selectError() error {
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
 	n := k.world.nodes[k.node]
@@ -449,11 +449,11 @@ func (k *fakeKV) VBucketSeqno(ctx context.Context, vb uint16) (kv.SeqnoInfo, err
 		return kv.SeqnoInfo{}, err
 	}
 	c, err := k.copyOf(vb)
-	is := kv.SeqnoInfo{High: c.high, Persisted: c.high, UUID: uuidOf(c)}
-	if _, told := k.world.statOverrides(); told != nil && err == nil {
-		is = told(k.node, vb, is)
+	info := kv.SeqnoInfo{High: c.high, Persisted: c.high, UUID: uuidOf(c)}
+	if _, reported := k.world.statOverrides(); reported != nil && err == nil {
+		info = reported(k.node, vb, info)
 	}
-	return is, err
+	return info, err
 }
 
 func (k *fakeKV) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error {
@@ -472,8 +472,8 @@ func (k *fakeKV) TakeoverEstimate(ctx context.Context, vb uint16, _ string) (kv.
 		return kv.Estimate{}, err
 	}
 	_, err := k.copyOf(vb)
-	if told, _ := k.world.statOverrides(); told != nil && err == nil {
-		return told(vb), nil
+	if reported, _ := k.world.statOverrides(); reported != nil && err == nil {
+		return reported(vb), nil
 	}
 	return kv.Estimate{Status: "in-memory"}, err
 }
@@ -522,7 +522,7 @@ func (k *fakeKV) DeleteBucket(ctx context.Context, _ string) error {
 }
 
 func (k *fakeKV) SetQuota(_ context.Context, bytes int64) error {
-	if err := k.selected(); err != nil {
+	if err := k.selectError(); err != nil {
 		return err
 	}
 	k.world.mu.Lock()
@@ -557,7 +557,7 @@ func (k *fakeKV) Warm(ctx context.Context) (bool, error) {
 }
 
 func (k *fakeKV) Connected(context.Context) (<-chan struct{}, error) {
-	if err := k.selected(); err != nil {
+	if err := k.selectError(); err != nil {
 		return nil, err
 	}
 	k.mu.Lock()
@@ -590,7 +590,7 @@ func (k *fakeKV) EnableTraffic(ctx context.Context) error {
 		return mcbp.StatusTemporaryFailure
 	}
 	node.admits = true
-	k.world.admitted(k.node)
+	k.world.handleAdmission(k.node)
 	return nil
 }
 
@@ -605,7 +605,7 @@ func (k *fakeKV) DisableTraffic(ctx context.Context) error {
 }
 
 func (k *fakeKV) Admits(context.Context) (bool, error) {
-	err := k.selected()
+	err := k.selectError()
 	k.world.mu.Lock()
 	defer k.world.mu.Unlock()
 	return k.world.nodes[k.node].admits, err

@@ -39,7 +39,7 @@ func (fc *fakeCluster) admits(node string) bool {
 	return fc.world.nodes[node].admits
 }
 
-// settle waits until a node lets clients in and no run of the janitor is under way.
+// settle waits until a node admits clients and no run of the janitor is in progress.
 func (fc *fakeCluster) settle(nodes ...string) {
 	fc.t.Helper()
 	fc.until("clients are let in", func() bool { return !slices.ContainsFunc(nodes, func(n string) bool { return !fc.admits(n) }) })
@@ -325,7 +325,7 @@ func TestANewNodesFirstBucketIsNotMistakenForARestart(t *testing.T) {
 // The janitor may have repaired a restarted node before the event is published.
 func TestALateRestartEventDoesNotFailARebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		looking, look := signal()
+		looking, poll := signal()
 		let, release := signal()
 		moving, move := signal()
 		goOn, letMove := signal()
@@ -340,7 +340,7 @@ func TestALateRestartEventDoesNotFailARebalance(t *testing.T) {
 			fc.world.mu.Unlock()
 			switch {
 			case second:
-				look()
+				poll()
 				wait = let
 			case op.What == "takeover":
 				move()

@@ -28,7 +28,7 @@ func TestAReplacedManagerStopsAndSaysWhy(t *testing.T) {
 		default:
 		}
 		replaced := &ReplacedError{Node: "n1"}
-		fc.cluster.agentChanged(remote.Peer{Node: "n1", State: remote.Refused, Err: replaced})
+		fc.cluster.handleAgentChanged(remote.Peer{Node: "n1", State: remote.Refused, Err: replaced})
 		<-fc.cluster.Done()
 		assert.Equal(t, replaced, fc.cluster.Err())
 	})

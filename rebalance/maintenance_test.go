@@ -156,7 +156,7 @@ func TestARetryWaitsForTheEndOfAMaintenanceWindow(t *testing.T) {
 	long.Only(t)
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 1}, func(t *testing.T, fc *fakeCluster) {
 		fc.failTakeovers()
-		fc.failed()
+		fc.failedRebalance()
 		fc.world.setGate(nil)
 		fc.startMaintenance(time.Hour)
 		actortest.Elapse(59 * time.Minute)

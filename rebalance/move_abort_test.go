@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// aborting is a rebalance in which one move is aborted when a chosen operation reaches the gate.
-type aborting struct {
+// abortScenario is a rebalance in which one move is aborted when a chosen operation reaches the gate.
+type abortScenario struct {
 	*fakeCluster
 	run *Run
 	vb  uint16
@@ -25,8 +25,8 @@ type aborting struct {
 }
 
 // abortAt starts a rebalance, and aborts the move of the first operation for which at returns true.
-func (fc *fakeCluster) abortAt(at func(op fakeOp) bool, then func(ctx context.Context, op fakeOp) error) *aborting {
-	a := &aborting{fakeCluster: fc, run: (*Run)(fc.cluster.control.NewRun()), answer: make(chan error, 1)}
+func (fc *fakeCluster) abortAt(at func(op fakeOp) bool, then func(ctx context.Context, op fakeOp) error) *abortScenario {
+	a := &abortScenario{fakeCluster: fc, run: (*Run)(fc.cluster.control.NewRun()), answer: make(chan error, 1)}
 	chosen := false
 	fc.world.setGate(func(ctx context.Context, op fakeOp) error {
 		fc.world.mu.Lock()
@@ -43,11 +43,11 @@ func (fc *fakeCluster) abortAt(at func(op fakeOp) bool, then func(ctx context.Co
 		}
 		return nil
 	})
-	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), a.run.is(), rebalancer.Order{Request: request}))
+	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), a.run.start(), rebalancer.Order{Request: request}))
 	return a
 }
 
-func (a *aborting) wait() *Report {
+func (a *abortScenario) wait() *Report {
 	a.t.Helper()
 	report, err := a.run.Wait(a.t.Context())
 	require.NoError(a.t, err)

@@ -39,7 +39,7 @@ func (fc *fakeCluster) reportSizes(sized bool) {
 
 func (fc *fakeCluster) startRebuild() *Run {
 	run := (*Run)(fc.cluster.control.NewRun())
-	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), run.is(), rebalancer.Order{Rebuild: planner.RebuildAll}))
+	require.NoError(fc.t, fc.cluster.control.Start(fc.t.Context(), run.start(), rebalancer.Order{Rebuild: planner.RebuildAll}))
 	return run
 }
 

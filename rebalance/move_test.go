@@ -338,9 +338,9 @@ func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 	for nth := up + 1; nth <= switched; nth++ {
 		t.Run(fmt.Sprintf("the stream ends at %d, %s", nth, ops[nth-1]), func(t *testing.T) {
 			inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
-				var told time.Time
+				var reported time.Time
 				w.at(nth, func(context.Context) error {
-					told = time.Now()
+					reported = time.Now()
 					w.world.replications[nodeN].set(0, "")
 					w.cluster.ReplicationEvents().Publish(dcp.StreamEnded{
 						Link: dcp.Replication{Bucket: "orders", Producer: nodeA, Consumer: nodeN}, VB: 0, Reason: mcbp.EndBackfillFailed,
@@ -350,7 +350,7 @@ func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 				})
 				var lost *StreamLost
 				require.ErrorAs(t, w.move(futureChain), &lost)
-				assert.Equal(t, told, time.Now())
+				assert.Equal(t, reported, time.Now())
 				assert.Contains(t, lost.Error(), "replication n0→n3: stream of vb 0 ended")
 				w.world.setGate(nil)
 				require.NoError(t, w.janitor().Problem())
@@ -361,9 +361,9 @@ func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 	for nth := 1; nth <= len(ops); nth++ {
 		t.Run(fmt.Sprintf("the connection is lost at %d, %s", nth, ops[nth-1]), func(t *testing.T) {
 			inMoveWorld(t, oldChain, func(t *testing.T, w *moveWorld) {
-				var told time.Time
+				var reported time.Time
 				w.at(nth, func(context.Context) error {
-					told = time.Now()
+					reported = time.Now()
 					w.cluster.ReplicationEvents().Publish(dcp.ReplicationCrashed{
 						Link:   dcp.Replication{Bucket: "orders", Producer: nodeA, Consumer: nodeN},
 						Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
@@ -372,7 +372,7 @@ func TestHistory_13_AMoveFailsAtOnceWhenItsStreamDies(t *testing.T) {
 					return nil
 				})
 				require.ErrorIs(t, w.move(futureChain), errInjected)
-				assert.Equal(t, told, time.Now())
+				assert.Equal(t, reported, time.Now())
 				w.world.setGate(nil)
 				require.NoError(t, w.janitor().Problem())
 			})

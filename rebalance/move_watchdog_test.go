@@ -111,11 +111,11 @@ func TestWatchdog_backfill(t *testing.T) {
 		s := stands
 		s.signal = func(w *moveWorld, nth func() uint64) {
 			w.world.estimate = func(uint16) kv.Estimate { return kv.Estimate{Status: "backfilling", Items: 5000} }
-			w.world.seqno = func(node string, _ uint16, is kv.SeqnoInfo) kv.SeqnoInfo {
+			w.world.seqno = func(node string, _ uint16, info kv.SeqnoInfo) kv.SeqnoInfo {
 				if node == nodeN {
-					is.High = nth()
+					info.High = nth()
 				}
-				return is
+				return info
 			}
 		}
 		s.run(t)
@@ -143,11 +143,11 @@ func TestWatchdog_persistence(t *testing.T) {
 		t.Run(string(step)+": the persisted seqno grows", func(t *testing.T) {
 			s := stands
 			s.signal = func(w *moveWorld, nth func() uint64) {
-				w.world.seqno = func(node string, _ uint16, is kv.SeqnoInfo) kv.SeqnoInfo {
+				w.world.seqno = func(node string, _ uint16, info kv.SeqnoInfo) kv.SeqnoInfo {
 					if node == nodeN {
-						is.Persisted = nth()
+						info.Persisted = nth()
 					}
-					return is
+					return info
 				}
 			}
 			s.run(t)
@@ -155,11 +155,11 @@ func TestWatchdog_persistence(t *testing.T) {
 		t.Run(string(step)+": writes alone are no progress", func(t *testing.T) {
 			s := stands
 			s.signal = func(w *moveWorld, nth func() uint64) {
-				w.world.seqno = func(node string, _ uint16, is kv.SeqnoInfo) kv.SeqnoInfo {
+				w.world.seqno = func(node string, _ uint16, info kv.SeqnoInfo) kv.SeqnoInfo {
 					if node == nodeN {
-						is.High, is.Persisted = 100+nth(), 3
+						info.High, info.Persisted = 100+nth(), 3
 					}
-					return is
+					return info
 				}
 			}
 			s.limit -= signals * signalEvery
@@ -196,11 +196,11 @@ func TestWatchdog_takeover(t *testing.T) {
 	t.Run("the seqno grows", func(t *testing.T) {
 		s := stands
 		s.signal = func(w *moveWorld, nth func() uint64) {
-			w.world.seqno = func(node string, _ uint16, is kv.SeqnoInfo) kv.SeqnoInfo {
+			w.world.seqno = func(node string, _ uint16, info kv.SeqnoInfo) kv.SeqnoInfo {
 				if node == nodeN {
-					is.High = 100 + nth()
+					info.High = 100 + nth()
 				}
-				return is
+				return info
 			}
 		}
 		s.run(t)

@@ -43,7 +43,7 @@ func (fc *fakeCluster) pending() *PendingRetry {
 	return pending
 }
 
-func (fc *fakeCluster) failed() *Report {
+func (fc *fakeCluster) failedRebalance() *Report {
 	fc.t.Helper()
 	report, err := fc.start().Wait(fc.t.Context())
 	require.NoError(fc.t, err)
@@ -55,7 +55,7 @@ func (fc *fakeCluster) failed() *Report {
 func TestARebalanceThatFailedIsStartedAgain(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute, MaxAttempts: 2}, func(t *testing.T, fc *fakeCluster) {
 		fc.failTakeovers()
-		first := fc.failed()
+		first := fc.failedRebalance()
 		assert.Equal(t, &PendingRetry{
 			State: RetryPending, RebalanceID: first.ID, Type: SwapRebalance, AttemptsRemaining: 2,
 			At: first.Ended.Add(time.Minute), RetryAfter: 60, Keep: request.Keep,
@@ -106,7 +106,7 @@ func TestAPendingRetryIsDroppedIfItIsCancelledOrTheClusterChanges(t *testing.T) 
 		t.Run(name, func(t *testing.T) {
 			inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, fc *fakeCluster) {
 				fc.failTakeovers()
-				fc.failed()
+				fc.failedRebalance()
 				require.NotNil(t, fc.pending())
 				fc.world.setGate(nil)
 				overtake(t, fc)

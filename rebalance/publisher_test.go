@@ -41,8 +41,8 @@ func (fc *fakeCluster) revisions() map[string]int64 {
 	return revisions
 }
 
-// published waits until the nodes have the currently stored map.
-func (fc *fakeCluster) published() error {
+// awaitPublished waits until the nodes have the currently stored map.
+func (fc *fakeCluster) awaitPublished() error {
 	return fc.cluster.buckets.PublishAndWait(fc.t.Context(), "orders")
 }
 
@@ -59,7 +59,7 @@ func TestChangesDuringAPublicationAreBatched(t *testing.T) {
 			last = fc.touch()
 			fc.cluster.buckets.Changed("orders")
 		}
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
 		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, fc.revisions())
 		assert.LessOrEqual(t, len(ops()), 2*3)
 	})
@@ -80,7 +80,7 @@ func TestANodeThatDoesNotTakeItsMapIsTriedAgain(t *testing.T) {
 		fc.cluster.buckets.Changed("orders")
 		synctest.Wait()
 		last := fc.touch()
-		err := fc.published()
+		err := fc.awaitPublished()
 		var failed *NodesError
 		require.ErrorAs(t, err, &failed)
 		require.Len(t, failed.Failed, 1)
@@ -100,8 +100,8 @@ func TestAnUnchangedMapIsNotSentAgain(t *testing.T) {
 		require.NoError(t, fc.cluster.publisher.Publish(t.Context(), publish.NodeList))
 		synctest.Wait()
 		ops := fc.journal()
-		require.NoError(t, fc.published())
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
+		require.NoError(t, fc.awaitPublished())
 		assert.Empty(t, ops())
 	})
 }
@@ -127,7 +127,7 @@ func TestARestartedPublisherWaitsForItsPredecessorsRequest(t *testing.T) {
 		synctest.Wait()
 		close(goOn)
 		synctest.Wait()
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
 		assert.Equal(t, map[string]int64{"n0": last, "n1": last, "n2": last}, fc.revisions())
 		assert.Empty(t, fc.world.violations)
 	})
@@ -142,7 +142,7 @@ func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 		"a failure": {func(fc *fakeCluster) {
 			fc.world.setGate(func(context.Context, fakeOp) error { return errInjected })
 			fc.touch()
-			assert.Error(fc.t, fc.published())
+			assert.Error(fc.t, fc.awaitPublished())
 		}, map[string]int{"configuration": 3}},
 		"another publisher": {func(fc *fakeCluster) {
 			fc.cluster.system.Whereis("publisher").Kill()
@@ -155,7 +155,7 @@ func TestTheNewestMapIsSentAgainAfterAnAbandonedRequest(t *testing.T) {
 				c.interrupt(fc)
 				fc.world.setGate(nil)
 				require.NoError(t, after(t.Context(), 2*publish.RetryPause))
-				require.NoError(t, fc.published())
+				require.NoError(t, fc.awaitPublished())
 
 				late := fc.revisions()["n1"] - 1
 				ops := fc.journal()
@@ -199,8 +199,8 @@ func (l nodeList) addrs() (addrs []string) {
 	return addrs
 }
 
-// listed returns each node's [nodeList], without the engine's identity. Lists that name no node are left out.
-func (fc *fakeCluster) listed() map[string]string {
+// nodeLists returns each node's [nodeList], without the engine's identity. Lists that name no node are left out.
+func (fc *fakeCluster) nodeLists() map[string]string {
 	fc.world.mu.Lock()
 	defer fc.world.mu.Unlock()
 	lists := map[string]string{}
@@ -235,16 +235,16 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 			assert.EqualValues(t, 1, list.Epoch)
 			return list
 		}
-		require.NoError(t, fc.published())
-		before := parsed(fc.listed()["n0"])
+		require.NoError(t, fc.awaitPublished())
+		before := parsed(fc.nodeLists()["n0"])
 		assert.Equal(t, addrs("n0", "n1", "n2"), before.addrs())
-		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"])
+		assert.Equal(t, fc.nodeLists()["n0"], fc.nodeLists()["n2"])
 		require.NoError(t, after(t.Context(), 2*publish.AttemptLimit), "the publisher sends its first map twice")
-		assert.Equal(t, before.addrs(), parsed(fc.listed()["n3"]).addrs(), "clients may ask a member without buckets")
+		assert.Equal(t, before.addrs(), parsed(fc.nodeLists()["n3"]).addrs(), "clients may ask a member without buckets")
 
 		ops := fc.journal()
 		fc.touch()
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
 		assert.Equal(t, map[string]int{"configuration": 3}, countByKind(ops()), "the list of nodes is unchanged")
 
 		fc.world.mu.Lock()
@@ -257,11 +257,11 @@ func TestTheListOfNodesIsPublishedToo(t *testing.T) {
 		fc.cluster.buckets.Changed("orders")
 		require.NoError(t, after(t.Context(), time.Second), "the last map was sent a moment ago")
 		assert.Equal(t, map[string]int{"configuration": 4, "node list": 4}, countByKind(ops()))
-		now := parsed(fc.listed()["n3"])
+		now := parsed(fc.nodeLists()["n3"])
 		assert.Equal(t, addrs("n0", "n1", "n2", "n3"), now.addrs(), "in the order in which they came")
 		assert.Greater(t, now.Revision, before.Revision)
-		for name, list := range fc.listed() {
-			assert.Equal(t, fc.listed()["n3"], list, name)
+		for name, list := range fc.nodeLists() {
+			assert.Equal(t, fc.nodeLists()["n3"], list, name)
 		}
 		assert.Empty(t, fc.world.violations)
 	})
@@ -286,18 +286,18 @@ func TestPublishedAlsoWaitsForTheListOfNodes(t *testing.T) {
 		fc.cluster.publisher.SetAdmission(t.Context(), "orders", "n3", true)
 		synctest.Wait()
 		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2", "n3"}))
-		err := fc.published()
-		assert.NotEqual(t, fc.listed()["n2"], fc.listed()["n3"], "only n2 still has the old list")
+		err := fc.awaitPublished()
+		assert.NotEqual(t, fc.nodeLists()["n2"], fc.nodeLists()["n3"], "only n2 still has the old list")
 		var failed *NodesError
 		require.ErrorAs(t, err, &failed)
 		require.Len(t, failed.Failed, 1)
 		assert.Equal(t, "n2", failed.Failed[0].Node)
 		assert.Equal(t, fc.revisions()["n0"], fc.revisions()["n2"], "the bucket's map is there")
-		synctest.Wait() // a retry is due just now, and the next caller would be told of its failure
+		synctest.Wait() // a retry is due just now, and the next caller would be notified of its failure
 		fc.world.setGate(nil)
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
 		require.NoError(t, after(t.Context(), 2*publish.RetryPause))
-		assert.Equal(t, fc.listed()["n3"], fc.listed()["n2"])
+		assert.Equal(t, fc.nodeLists()["n3"], fc.nodeLists()["n2"])
 	})
 }
 
@@ -314,7 +314,7 @@ func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
 			return after(ctx, time.Second)
 		})
 		fc.cluster.buckets.Changed("orders")
-		synctest.Wait() // the last map with n2 is under way
+		synctest.Wait() // the last map with n2 is in flight
 		_, err := fc.cluster.buckets.Update(t.Context(), "orders", func(doc *store.BucketDoc) error {
 			for vb, chain := range doc.Map {
 				doc.Map[vb] = chain.Without("n2").Aligned(2)
@@ -323,24 +323,24 @@ func TestALeavingNodeKeepsTheLastMapThatListsIt(t *testing.T) {
 			return nil
 		})
 		require.NoError(t, err)
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
 		require.NoError(t, after(t.Context(), time.Minute))
 		assert.Equal(t, last, fc.revisions()["n2"])
 		assert.Greater(t, fc.revisions()["n0"], last)
 		assert.Equal(t, fc.revisions()["n0"], fc.revisions()["n1"])
-		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"], "which is told of the others, all the same")
-		told := 0
+		assert.Equal(t, fc.nodeLists()["n0"], fc.nodeLists()["n2"], "which is told of the others, all the same")
+		reported := 0
 		for _, op := range ops() {
 			if op.Node == "n2" {
-				told++
+				reported++
 			}
 		}
-		assert.Equal(t, 2, told, "the map, the list, and no more")
+		assert.Equal(t, 2, reported, "the map, the list, and no more")
 
 		require.NoError(t, fc.cluster.buckets.SetServers(t.Context(), "orders", []string{"n0", "n1", "n2"}))
-		require.NoError(t, fc.published())
+		require.NoError(t, fc.awaitPublished())
 		assert.Equal(t, fc.revisions()["n0"], fc.revisions()["n2"], "back again")
-		assert.Equal(t, fc.listed()["n0"], fc.listed()["n2"])
+		assert.Equal(t, fc.nodeLists()["n0"], fc.nodeLists()["n2"])
 	})
 }
 
@@ -383,7 +383,7 @@ func TestRetriesDoNotMultiplyWithMissedChanges(t *testing.T) {
 		for range 20 {
 			fc.touch()
 			var failed *NodesError
-			require.ErrorAs(t, fc.published(), &failed)
+			require.ErrorAs(t, fc.awaitPublished(), &failed)
 			require.Len(t, failed.Failed, 2)
 			assert.Equal(t, "n1", failed.Failed[0].Node, "sorted")
 		}
@@ -428,8 +428,8 @@ var (
 	agreed80 = append(slices.Clone(agreed72), mcbp.FeatureSubdocReplicaRead, mcbp.FeatureBinaryXattr, mcbp.FeatureAccessDeleted)
 )
 
-// published are the capabilities in the map that a node hands out.
-func (w *fakeWorld) published(t *testing.T, node string) []string {
+// publishedCapabilities are the capabilities in the map that a node hands out.
+func (w *fakeWorld) publishedCapabilities(t *testing.T, node string) []string {
 	t.Helper()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -450,16 +450,16 @@ func TestANodeThatJoinsLowersTheCapabilities(t *testing.T) {
 		fc.open(3)
 		defer fc.close()
 		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
-		assert.Contains(t, fc.world.published(t, "n0"), "rangeScan")
+		assert.Contains(t, fc.world.publishedCapabilities(t, "n0"), "rangeScan")
 
 		fc.addNode()
 		run, err := fc.cluster.Rebalance(t.Context(), Request{})
 		require.NoError(t, err)
 		_, err = run.Wait(t.Context())
 		require.NoError(t, err)
-		assert.Contains(t, fc.world.published(t, "n0"), "xattr")
-		assert.NotContains(t, fc.world.published(t, "n0"), "rangeScan")
-		assert.Equal(t, fc.world.published(t, "n0"), fc.world.published(t, "n3"))
+		assert.Contains(t, fc.world.publishedCapabilities(t, "n0"), "xattr")
+		assert.NotContains(t, fc.world.publishedCapabilities(t, "n0"), "rangeScan")
+		assert.Equal(t, fc.world.publishedCapabilities(t, "n0"), fc.world.publishedCapabilities(t, "n3"))
 	})
 }
 
@@ -470,14 +470,14 @@ func TestCapabilitiesAreUpdatedAfterAnUpgrade(t *testing.T) {
 		fc.open(2)
 		defer fc.close()
 		require.NoError(t, fc.cluster.CreateBucket(t.Context(), BucketConfig{Name: "orders", VBuckets: 4}))
-		assert.NotContains(t, fc.world.published(t, "n0"), "rangeScan")
+		assert.NotContains(t, fc.world.publishedCapabilities(t, "n0"), "rangeScan")
 		fc.world.mu.Lock()
 		for _, n := range fc.world.nodes {
 			n.features = agreed80
 		}
 		fc.world.mu.Unlock()
 		<-time.After(2 * publish.AnnounceInterval)
-		assert.Contains(t, fc.world.published(t, "n0"), "rangeScan")
+		assert.Contains(t, fc.world.publishedCapabilities(t, "n0"), "rangeScan")
 	})
 }
 
@@ -531,8 +531,8 @@ func TestNodesWithoutDataHaveTheMapToo(t *testing.T) {
 		require.Nil(t, fc.world.nodes["n3"].config)
 		fc.world.mu.Unlock()
 		<-time.After(2 * publish.AnnounceInterval)
-		assert.Equal(t, fc.world.published(t, "n0"), fc.world.published(t, "n3"))
-		listed := fc.listed()
+		assert.Equal(t, fc.world.publishedCapabilities(t, "n0"), fc.world.publishedCapabilities(t, "n3"))
+		listed := fc.nodeLists()
 		revision := regexp.MustCompile(`"rev":\d+`) // a node that already has the list gets no newer revision
 		assert.Equal(t, revision.ReplaceAllString(listed["n0"], ""), revision.ReplaceAllString(listed["n3"], ""))
 		assert.Empty(t, fc.world.violations)

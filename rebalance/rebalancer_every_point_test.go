@@ -223,10 +223,10 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 			Link:   dcp.Replication{Bucket: "orders", Producer: "n1", Consumer: "n2"},
 			Reason: &dcp.CrashError{Role: dcp.RoleConsumer, Err: errInjected},
 		}
-		var told time.Time
+		var reported time.Time
 		fc.world.setGate(func(_ context.Context, op fakeOp) error {
 			if op.Number == at {
-				told = time.Now()
+				reported = time.Now()
 				fc.cluster.ReplicationEvents().Publish(crash)
 			}
 			return nil
@@ -235,7 +235,7 @@ func TestAReplicationThatCrashesAtAnyPoint(t *testing.T) {
 		require.NoError(t, err)
 		if report.Outcome == Failed {
 			failed++
-			assert.Equal(t, told, report.Ended)
+			assert.Equal(t, reported, report.Ended)
 			assert.ErrorIs(t, report.Err, errInjected)
 			assert.Contains(t, report.Err.Error(), "replication n1→n2/0: consumer connection crashed: injected")
 		}

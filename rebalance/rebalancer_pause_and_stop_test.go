@@ -59,8 +59,8 @@ func (r *Run) now() (p Progress) {
 	return p
 }
 
-// ended reports whether there is a report.
-func (r *Run) ended() bool {
+// hasEnded reports whether there is a report.
+func (r *Run) hasEnded() bool {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	_, err := r.Wait(ctx)
@@ -165,7 +165,7 @@ func TestARebalanceThatIsPausedAtAnyPoint(t *testing.T) {
 			}
 			return nil
 		})
-		require.NoError(t, fc.cluster.control.Start(t.Context(), run.is(), rebalancer.Order{Request: request}))
+		require.NoError(t, fc.cluster.control.Start(t.Context(), run.start(), rebalancer.Order{Request: request}))
 		actortest.Elapse(time.Minute)
 		select {
 		case err := <-paused:

@@ -34,15 +34,15 @@ func serveStandalone(w *clustertest.World, name string, bucket rebalance.BucketC
 	require.NoError(w.T, err)
 	port, err := strconv.Atoi(text)
 	require.NoError(w.T, err)
-	told := publish.StandaloneNode{Name: name, Port: port, Management: 1, Features: node.Features(), Revision: 1 << 40}
+	reported := publish.StandaloneNode{Name: name, Port: port, Management: 1, Features: node.Features(), Revision: 1 << 40}
 	uuid, err := node.ServeAlone(w.Ctx, bucket.Name, bucket.VBuckets)
 	require.NoError(w.T, err)
-	m, err := told.Bucket(bucket.Name, uuid, bucket.VBuckets)
+	m, err := reported.Bucket(bucket.Name, uuid, bucket.VBuckets)
 	require.NoError(w.T, err)
-	require.NoError(w.T, node.TellAlone(bucket.Name, told.Revision, m))
-	list, err := told.List([]string{bucket.Name})
+	require.NoError(w.T, node.TellAlone(bucket.Name, reported.Revision, m))
+	list, err := reported.List([]string{bucket.Name})
 	require.NoError(w.T, err)
-	require.NoError(w.T, node.TellAlone("", told.Revision, list))
+	require.NoError(w.T, node.TellAlone("", reported.Revision, list))
 	if value == "" {
 		return
 	}
@@ -70,8 +70,8 @@ func requireStandaloneDocuments(w *clustertest.World, bucket rebalance.BucketCon
 		}
 		copies, err := client.VBuckets(w.Ctx)
 		require.NoError(w.T, err)
-		for vb, is := range copies {
-			if is.State != mcbp.VBucketActive {
+		for vb, info := range copies {
+			if info.State != mcbp.VBucketActive {
 				continue
 			}
 			actives++

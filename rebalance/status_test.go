@@ -130,7 +130,7 @@ func TestRecentRunsCanBeLookedUpByID(t *testing.T) {
 func TestTheStatusShowsTheRetry(t *testing.T) {
 	inRetryingCluster(t, RetryConfig{After: time.Minute}, func(t *testing.T, fc *fakeCluster) {
 		fc.failTakeovers()
-		report := fc.failed()
+		report := fc.failedRebalance()
 		require.NoError(t, after(t.Context(), 20*time.Second))
 		status, err := fc.cluster.Status(t.Context())
 		require.NoError(t, err)
@@ -145,7 +145,7 @@ func TestTheStatusShowsTheRetry(t *testing.T) {
 	})
 }
 
-// A frozen node is named within the limit; the others' copies are there all the same, and nothing is changed.
+// A frozen node is named within the limit; the others' copies are there anyway, and nothing is changed.
 func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
 		// The list of nodes may still be waiting for its batch.
@@ -191,13 +191,13 @@ func TestAVBucketIsExplainedWhileANodeHangs(t *testing.T) {
 
 func TestMetricsFollowARebalance(t *testing.T) {
 	inFakeCluster(t, func(t *testing.T, fc *fakeCluster) {
-		now := func() map[string]float64 { return inspecttest.Figures(t, fc.cluster.inspector.Meter) }
+		now := func() map[string]float64 { return inspecttest.MetricValues(t, fc.cluster.inspector.Meter) }
 		idle := now()
 		assert.Zero(t, idle["rebalance_in_progress "])
 		assert.Zero(t, idle["rebalance_progress_ratio "])
 		for _, outcome := range []string{"complete", "partial", "stopped", "failed", "interrupted"} {
-			count, there := idle["rebalance_total "+outcome]
-			assert.True(t, there, "a rate needs a zero to begin with")
+			count, present := idle["rebalance_total "+outcome]
+			assert.True(t, present, "a rate needs a zero to begin with")
 			assert.Zero(t, count)
 		}
 		assert.InDelta(t, 1, idle["janitor_runs_total repaired"], 0, "of the bucket's creation")

@@ -37,9 +37,9 @@ func TestARebalanceKeepsToItsBytesPerSecond(t *testing.T) {
 		for {
 			actortest.Elapse(time.Second)
 			carried := fc.cluster.router.Carried()
-			// The moves of a vbucket or two are under way, with up to two new copies each.
+			// The moves of a vbucket or two are in progress, with up to two new copies each.
 			require.LessOrEqual(t, carried, uint64(rate*(time.Since(began).Seconds()+1))+4*100*documentBytes)
-			if run.ended() {
+			if run.hasEnded() {
 				break
 			}
 		}
@@ -91,7 +91,7 @@ func TestAThrottledMoveIsShownWithItsStep(t *testing.T) {
 		fc.slowDown()
 		require.NoError(t, fc.cluster.SetThrottle(t.Context(), Throttle{BytesPerSecond: 1000}))
 		run, seen := fc.start(), map[uint16]bool{}
-		for !run.ended() {
+		for !run.hasEnded() {
 			for _, move := range run.now().InFlight {
 				seen[move.VB] = true
 				require.NotEmpty(t, move.Step, "vb %d", move.VB)

@@ -53,7 +53,7 @@ func TestCycles(t *testing.T) {
 	}
 }
 
-// registryRoom is the memory that Proto.Actor's registry keeps for good after that many processes: a map in each of its
+// registryRoom is the memory that Proto.Actor's registry keeps permanently after that many processes: a map in each of its
 // 32768 shards, made when the shard is first used.
 func registryRoom(processes int) uint64 { return 320 * uint64(min(2*processes, 1<<15)) }
 
@@ -248,7 +248,7 @@ type cycleBook struct {
 	running     map[string]*actors.PID
 	incarnation map[string]int
 	victims     map[*actors.PID]bool // brought down, and not yet reported dead
-	told        bool                 // all children were reported up, and none has been killed since
+	reported    bool                 // all children were reported up, and none has been killed since
 	exits       int
 	failed      int
 }
@@ -270,7 +270,7 @@ func (b *cycleBook) HandleCast(_ *actors.Context, msg any) error {
 	for _, pid := range msg.([]*actors.PID) {
 		b.victims[pid] = true
 	}
-	b.told = false
+	b.reported = false
 	return nil
 }
 
@@ -279,8 +279,8 @@ func (b *cycleBook) HandleInfo(_ *actors.Context, msg any) error {
 	for _, fault := range b.enter(e) {
 		assert.Fail(b.t, fault, "%v of %s/%d: %v", e.Kind, e.ID, e.Incarnation, e.Reason)
 	}
-	if len(b.running) == b.children && len(b.victims) == 0 && !b.told {
-		b.told = true
+	if len(b.running) == b.children && len(b.victims) == 0 && !b.reported {
+		b.reported = true
 		var alive []*actors.PID
 		for _, pid := range b.running {
 			alive = append(alive, pid)

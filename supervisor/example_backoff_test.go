@@ -20,8 +20,8 @@ func ExampleBackoff() {
 	defer sys.Close(ctx)
 
 	events := actors.NewBus[supervisor.Event]()
-	news := events.Subscribe(100)
-	defer news.Close()
+	sub := events.Subscribe(100)
+	defer sub.Close()
 	sup, _ := sys.Start(ctx, supervisor.New(supervisor.Spec{
 		Name:      "patient",
 		Intensity: 3, Period: time.Hour,
@@ -30,11 +30,11 @@ func ExampleBackoff() {
 		Children: []supervisor.ChildSpec{supervisor.Worker("line", newIdler)},
 	}))
 	for range 4 {
-		started := <-news.C()
+		started := <-sub.C()
 		fmt.Println(started.Kind, clock.Now().Unix())
 		started.PID.Exit(errors.New("no carrier"))
-		<-news.C() // child_exited
-		if decided := <-news.C(); decided.Kind != supervisor.ChildRestarting {
+		<-sub.C() // child_exited
+		if decided := <-sub.C(); decided.Kind != supervisor.ChildRestarting {
 			fmt.Println(decided.Kind)
 			continue
 		}

@@ -33,16 +33,16 @@ func ExampleRestart() {
 	defer sys.Close(ctx)
 
 	events := actors.NewBus[supervisor.Event]()
-	news := events.Subscribe(100)
-	defer news.Close()
+	sub := events.Subscribe(100)
+	defer sub.Close()
 	sup, _ := sys.Start(ctx, supervisor.New(supervisor.Spec{Children: oneOfEach(), Events: events}))
-	started := []supervisor.Event{<-news.C(), <-news.C(), <-news.C()}
+	started := []supervisor.Event{<-sub.C(), <-sub.C(), <-sub.C()}
 	for _, child := range started {
 		child.PID.Cast(actors.Normal)
-		fmt.Println((<-news.C()).Kind, child.ID)
+		fmt.Println((<-sub.C()).Kind, child.ID)
 		if child.ID == "permanent" {
-			fmt.Println((<-news.C()).Kind, child.ID)
-			fmt.Println((<-news.C()).Kind, child.ID)
+			fmt.Println((<-sub.C()).Kind, child.ID)
+			fmt.Println((<-sub.C()).Kind, child.ID)
 		}
 	}
 	children, _ := supervisor.WhichChildren(ctx, sup)

@@ -23,8 +23,8 @@ func Example() {
 	defer sys.Close(ctx)
 
 	events := actors.NewBus[supervisor.Event]()
-	news := events.Subscribe(100)
-	defer news.Close()
+	sub := events.Subscribe(100)
+	defer sub.Close()
 	newFuse := func() actors.Process { return fuse{} }
 	sup, err := sys.Start(ctx, supervisor.New(supervisor.Spec{
 		Name:     "fuses",
@@ -43,7 +43,7 @@ func Example() {
 	_, err = sys.Whereis("middle").Call(ctx, "hold")
 	fmt.Println("call:", err)
 	for range 8 {
-		e := <-news.C()
+		e := <-sub.C()
 		fmt.Println(e.Kind, e.ID, e.Incarnation)
 	}
 	fmt.Println(sup.Stop(ctx, actors.Shutdown))

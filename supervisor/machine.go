@@ -134,7 +134,7 @@ func (m *machine) step(ev *event, now time.Time) []action {
 // boot starts the job that starts all children for the first time.
 func (m *machine) boot() {
 	m.job = &job{kind: jobBoot}
-	if m.dynamic() {
+	if m.isDynamic() {
 		return
 	}
 	for _, spec := range m.spec.Children {
@@ -150,12 +150,12 @@ func (m *machine) handle(ev *event) {
 	case evBoot:
 		m.boot()
 	case evStarted:
-		m.started(ev.child, ev.pid)
+		m.handleStarted(ev.child, ev.pid)
 	case evFailed:
-		m.failed(ev.child, ev.err)
+		m.handleStartFailure(ev.child, ev.err)
 	case evDown:
 		if c := m.children.byPID[ev.pid]; c != nil && c.state == stopping {
-			m.gone(c, ev.err)
+			m.markDead(c, ev.err)
 		}
 	case evTimeout:
 		if ev.pid == nil {
@@ -167,7 +167,7 @@ func (m *machine) handle(ev *event) {
 		m.end(ev.err)
 	case evExit:
 		if c := m.children.byPID[ev.pid]; c != nil && c.stopQueued {
-			m.gone(c, ev.err)
+			m.markDead(c, ev.err)
 			return
 		}
 		m.whenIdle(ev)
@@ -188,7 +188,7 @@ func (m *machine) whenIdle(ev *event) {
 	switch ev.kind {
 	case evExit:
 		if c := m.children.byPID[ev.pid]; c != nil {
-			m.died(c, ev.err)
+			m.handleDeath(c, ev.err)
 		}
 	case evRetry:
 		if c := ev.child; c.member && c.state == restarting && c.attempt == ev.attempt {
@@ -254,10 +254,10 @@ func (m *machine) work(j *job) bool {
 	return true
 }
 
-// started handles the success of the current start.
-func (m *machine) started(c *child, pid *actors.PID) {
+// handleStarted handles the success of the current start.
+func (m *machine) handleStarted(c *child, pid *actors.PID) {
 	if m.children.byPID[pid] != nil {
-		m.failed(c, errSamePID)
+		m.handleStartFailure(c, errSamePID)
 		return
 	}
 	m.enter(c)
@@ -276,8 +276,8 @@ func (m *machine) started(c *child, pid *actors.PID) {
 	m.job.starts = m.job.starts[1:]
 }
 
-// failed handles the failure of the current start.
-func (m *machine) failed(c *child, err error) {
+// handleStartFailure handles the failure of the current start.
+func (m *machine) handleStartFailure(c *child, err error) {
 	j := m.job
 	if errors.Is(err, actors.ErrIgnore) && !errors.As(err, new(*actors.PanicError)) {
 		m.publish(ChildIgnored, c, nil)
@@ -305,7 +305,7 @@ func (m *machine) failed(c *child, err error) {
 // startFailure is the error for the caller of StartChild, StartChildWith or RestartChild. It is unwrapped where OTP's
 // is.
 func (m *machine) startFailure(c *child, err error) error {
-	if _, taken := err.(*actors.AlreadyStartedError); taken || m.dynamic() { //nolint:errorlint // as the start returned it, not as a part of another failure
+	if _, taken := err.(*actors.AlreadyStartedError); taken || m.isDynamic() { //nolint:errorlint // as the start returned it, not as a part of another failure
 		return err
 	}
 	return &StartError{Supervisor: m.spec.Name, ID: c.spec.ID, Err: err}
@@ -321,13 +321,13 @@ func (m *machine) enter(c *child) {
 // settle records that a child stays down, and forgets it if its spec is not kept.
 func (m *machine) settle(c *child) {
 	m.setState(c, stopped)
-	if c.spec.Restart == Temporary || m.dynamic() {
+	if c.spec.Restart == Temporary || m.isDynamic() {
 		m.children.remove(c)
 	}
 }
 
-// gone records that a child's process is dead.
-func (m *machine) gone(c *child, reason error) {
+// markDead records that a child's process is dead.
+func (m *machine) markDead(c *child, reason error) {
 	if m.job != nil && m.job.left > 0 {
 		m.job.left--
 	}
@@ -346,7 +346,7 @@ func (m *machine) end(reason error) {
 	j := &job{kind: jobEnd}
 	stopping := m.job.stopping()
 	m.job = j
-	if m.dynamic() {
+	if m.isDynamic() {
 		m.stopTogether(j)
 		return
 	}
@@ -430,7 +430,7 @@ func (m *machine) request(ev *event) {
 
 // startChild starts a new child. It is added to the roster once the start has succeeded.
 func (m *machine) startChild(ev *event) error {
-	if m.dynamic() {
+	if m.isDynamic() {
 		return ErrSimpleOneForOne
 	}
 	spec, err := ev.spec.validate(&m.spec)
@@ -449,7 +449,7 @@ func (m *machine) startChild(ev *event) error {
 
 // startWith starts a dynamic child.
 func (m *machine) startWith(ev *event) error {
-	if !m.dynamic() {
+	if !m.isDynamic() {
 		return ErrNotSimpleOneForOne
 	}
 	m.job = &job{kind: jobAPI, caller: ev.caller, starts: []*child{{spec: m.template(), arg: ev.arg, since: m.now}}}
@@ -464,7 +464,7 @@ func (m *machine) terminate(ev *event) error {
 		m.job = &job{kind: jobAPI, caller: ev.caller}
 		m.queueStop(m.job, c)
 		return nil
-	case m.dynamic() && ev.key.byPID:
+	case m.isDynamic() && ev.key.byPID:
 		a := m.do(doDisown)
 		a.caller, a.pid = ev.caller, ev.key.pid
 		return nil
@@ -477,8 +477,8 @@ func (m *machine) terminate(ev *event) error {
 func (m *machine) find(k key) (*child, error) {
 	var c *child
 	switch {
-	case m.dynamic() != k.byPID:
-		if m.dynamic() {
+	case m.isDynamic() != k.byPID:
+		if m.isDynamic() {
 			return nil, ErrSimpleOneForOne
 		}
 	case k.byPID:
@@ -514,7 +514,7 @@ func (m *machine) info(c *child) ChildInfo {
 		ID: c.spec.ID, PID: c.pid, Type: c.spec.Type, Restart: c.spec.Restart, State: c.state.String(),
 		Since: c.since, Incarnation: c.incarnation, Restarts: c.restarts, LastExit: c.lastExit,
 	}
-	if m.dynamic() {
+	if m.isDynamic() {
 		i.ID = ""
 	}
 	if c.state == restarting {
@@ -529,7 +529,7 @@ func (m *machine) childSpec(k key) (ChildSpec, error) {
 	switch {
 	case err != nil:
 		return ChildSpec{}, err
-	case m.dynamic():
+	case m.isDynamic():
 		return m.template(), nil
 	default:
 		return c.spec, nil
@@ -539,7 +539,7 @@ func (m *machine) childSpec(k key) (ChildSpec, error) {
 // count counts the children.
 func (m *machine) count() Counts {
 	n := Counts{Specs: m.children.n}
-	if m.dynamic() {
+	if m.isDynamic() {
 		n.Specs = 1
 	}
 	for c := range m.children.from(m.children.first) {
@@ -555,15 +555,15 @@ func (m *machine) count() Counts {
 	return n
 }
 
-// died handles the death of a child that was not told to stop.
-func (m *machine) died(c *child, reason error) {
+// handleDeath handles the death of a child that was not told to stop.
+func (m *machine) handleDeath(c *child, reason error) {
 	lived := m.now.Sub(c.since)
-	m.gone(c, reason)
+	m.markDead(c, reason)
 	if c.spec.Restart == Permanent || c.spec.Restart == Transient && !actors.IsNormal(reason) {
 		if lived >= m.spec.Backoff.Max {
 			c.row = 0
 		}
-		if !m.allowed(c, reason) {
+		if !m.allowRestart(c, reason) {
 			return
 		}
 		if wait := m.backoff(c); wait > 0 {
@@ -576,15 +576,15 @@ func (m *machine) died(c *child, reason error) {
 		return
 	}
 	m.settle(c)
-	if c.spec.Significant && (m.spec.AutoShutdown == AnySignificant || !m.significantLeft()) {
+	if c.spec.Significant && (m.spec.AutoShutdown == AnySignificant || !m.hasSignificantChild()) {
 		m.publish(AutoShutdownBegun, c, reason)
 		m.end(actors.Shutdown)
 	}
 }
 
-// significantLeft reports whether a significant child has a process, or is waiting for its own restart. As in OTP,
+// hasSignificantChild reports whether a significant child has a process, or is waiting for its own restart. As in OTP,
 // children that are down because of a sibling do not count.
-func (m *machine) significantLeft() bool {
+func (m *machine) hasSignificantChild() bool {
 	for c := range m.children.newest() {
 		if c.spec.Significant && c.state != stopped {
 			return true
@@ -595,14 +595,14 @@ func (m *machine) significantLeft() bool {
 
 // retry handles a delayed restart that is now due. Each attempt after a failed one counts as another restart.
 func (m *machine) retry(c *child) {
-	if c.counted || m.allowed(c, c.why) {
+	if c.counted || m.allowRestart(c, c.why) {
 		c.counted = false
 		m.restart(c)
 	}
 }
 
-// allowed counts a restart of c, and ends the supervisor if that is one too many.
-func (m *machine) allowed(c *child, reason error) bool {
+// allowRestart counts a restart of c, and ends the supervisor if that is one too many.
+func (m *machine) allowRestart(c *child, reason error) bool {
 	if m.window.add(m.now) {
 		m.publish(ChildRestarting, c, reason)
 		return true
@@ -616,7 +616,7 @@ func (m *machine) allowed(c *child, reason error) bool {
 // restart restarts c and the siblings that its strategy includes.
 func (m *machine) restart(c *child) {
 	first := m.stopGroup(c)
-	if m.alone() {
+	if m.restartsAlone() {
 		m.job.starts = append(m.job.starts, c)
 		return
 	}
@@ -631,7 +631,7 @@ func (m *machine) restart(c *child) {
 // stopGroup starts a job that stops c and the siblings that its strategy includes, and returns the first of them.
 func (m *machine) stopGroup(c *child) (first *child) {
 	m.job = &job{kind: jobRestart}
-	if m.alone() {
+	if m.restartsAlone() {
 		return c
 	}
 	if first = c; m.spec.Strategy == OneForAll {
@@ -649,8 +649,8 @@ func (m *machine) stopGroup(c *child) (first *child) {
 	return first
 }
 
-// alone reports whether a child is restarted without siblings.
-func (m *machine) alone() bool { return m.spec.Strategy == OneForOne || m.dynamic() }
+// restartsAlone reports whether a child is restarted without siblings.
+func (m *machine) restartsAlone() bool { return m.spec.Strategy == OneForOne || m.isDynamic() }
 
 // retryLater schedules another attempt to restart. Meanwhile the supervisor handles other events.
 func (m *machine) retryLater(c *child, why error, after time.Duration) {
@@ -674,8 +674,8 @@ func (m *machine) backoff(c *child) time.Duration {
 // or, while restarting, by its last process. A child that is down and will not be restarted is forgotten. When the
 // supervisor ends, all are stopped at once.
 
-// dynamic reports whether children are started from a template.
-func (m *machine) dynamic() bool { return m.children.dynamic }
+// isDynamic reports whether children are started from a template.
+func (m *machine) isDynamic() bool { return m.children.dynamic }
 
 func (m *machine) template() ChildSpec { return m.spec.Children[0] }
 

@@ -282,7 +282,7 @@ func (s *story) show(a action) *event {
 
 // idOf names a child: a dynamic one by its last process.
 func (s *story) idOf(c *child) string {
-	if s.m.dynamic() {
+	if s.m.isDynamic() {
 		return s.names[c.former]
 	}
 	return c.spec.ID

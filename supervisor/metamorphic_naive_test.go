@@ -50,12 +50,12 @@ type naiveSup struct {
 	w        *naiveWorld
 	p        *naiveProc
 	since    time.Time
-	kids     []*naiveKid // in the order of their start
+	kids     []*naiveChild // in the order of their start
 	mailbox  []any
 	restarts []time.Time
 }
 
-type naiveKid struct {
+type naiveChild struct {
 	n           *node
 	state       string
 	since       time.Time
@@ -81,7 +81,7 @@ type naiveTimer struct {
 type (
 	naiveExit  struct{ p *naiveProc }
 	naiveRetry struct {
-		k       *naiveKid
+		k       *naiveChild
 		attempt int
 		counted bool
 	}
@@ -139,7 +139,7 @@ func (w *naiveWorld) do(o op) {
 		if p.sup != nil {
 			p.sup.mailbox = append(p.sup.mailbox, naiveStop{o.reason})
 		} else {
-			p.told(o.reason, Infinity)
+			p.requestStop(o.reason, Infinity)
 		}
 	case opUnlink:
 		p.cut = true
@@ -184,9 +184,9 @@ func (s *naiveSup) busy() *naiveSup {
 	if len(s.mailbox) > 0 {
 		return s
 	}
-	for _, k := range s.kids {
-		if k.p != nil && k.p.sup != nil {
-			if b := k.p.sup.busy(); b != nil {
+	for _, nc := range s.kids {
+		if nc.p != nil && nc.p.sup != nil {
+			if b := nc.p.sup.busy(); b != nil {
 				return b
 			}
 		}
@@ -288,22 +288,22 @@ func (p *naiveProc) die(reason error) {
 
 // forget drops the children of a killed supervisor.
 func (s *naiveSup) forget() {
-	for _, k := range s.kids {
-		if k.p != nil {
-			delete(s.w.alive, k.p.label)
-			for _, o := range k.p.waiting {
+	for _, nc := range s.kids {
+		if nc.p != nil {
+			delete(s.w.alive, nc.p.label)
+			for _, o := range nc.p.waiting {
 				s.w.lost[strconv.Itoa(o.call)] = true
 			}
-			if k.p.sup != nil {
-				s.w.left[k.p.label] = true
-				k.p.sup.forget()
+			if nc.p.sup != nil {
+				s.w.left[nc.p.label] = true
+				nc.p.sup.forget()
 			}
 		}
 	}
 }
 
-// told tells a process to end and waits for it: up to the shutdown timeout, after which it is killed.
-func (p *naiveProc) told(reason error, how Shutdown) {
+// requestStop tells a process to end and waits for it: up to the shutdown timeout, after which it is killed.
+func (p *naiveProc) requestStop(reason error, how Shutdown) {
 	w := p.w
 	if how == 0 {
 		how = Shutdown(5 * time.Second)
@@ -332,73 +332,73 @@ func (p *naiveProc) told(reason error, how Shutdown) {
 	}
 }
 
-func (s *naiveSup) event(kind EventKind, k *naiveKid, reason error) {
+func (s *naiveSup) event(kind EventKind, nc *naiveChild, reason error) {
 	pid := "-"
-	if (kind == ChildStarted || kind == ChildExited) && k.p != nil {
-		pid = k.p.label
+	if (kind == ChildStarted || kind == ChildExited) && nc.p != nil {
+		pid = nc.p.label
 	}
 	s.w.trace = append(s.w.trace, eventText(s.p.label, Event{
-		At: s.w.now, Kind: kind, ID: k.n.child.ID, Incarnation: k.incarnation, Reason: reason,
+		At: s.w.now, Kind: kind, ID: nc.n.child.ID, Incarnation: nc.incarnation, Reason: reason,
 	}, pid))
 }
 
-func (k *naiveKid) enter(state string, now time.Time) {
-	if k.state != state {
-		k.state, k.since = state, now
+func (nc *naiveChild) enter(state string, now time.Time) {
+	if nc.state != state {
+		nc.state, nc.since = state, now
 	}
 }
 
 // boot starts the children. The first failure ends the start, and those already started are stopped in reverse order.
 func (s *naiveSup) boot() error {
-	if s.p.node.dynamic() {
+	if s.p.node.isDynamic() {
 		return nil
 	}
 	for _, n := range s.p.node.children {
-		s.kids = append(s.kids, &naiveKid{n: n, state: "stopped", since: s.w.now})
+		s.kids = append(s.kids, &naiveChild{n: n, state: "stopped", since: s.w.now})
 	}
-	for _, k := range slices.Clone(s.kids) {
-		if err := s.start(k, false); err != nil {
+	for _, nc := range slices.Clone(s.kids) {
+		if err := s.start(nc, false); err != nil {
 			s.terminate(s.kids)
-			return actors.ShutdownWith(&StartError{Supervisor: s.p.node.path, ID: k.n.child.ID, Err: err})
+			return actors.ShutdownWith(&StartError{Supervisor: s.p.node.path, ID: nc.n.child.ID, Err: err})
 		}
 	}
 	return nil
 }
 
 // start starts one child. A start that was ignored is a success without a process.
-func (s *naiveSup) start(k *naiveKid, again bool) error {
-	p, err := s.w.start(s, k.n)
+func (s *naiveSup) start(nc *naiveChild, again bool) error {
+	p, err := s.w.start(s, nc.n)
 	switch {
 	case errors.Is(err, actors.ErrIgnore):
-		s.event(ChildIgnored, k, nil)
-		s.rest(k)
+		s.event(ChildIgnored, nc, nil)
+		s.rest(nc)
 		return nil
 	case err != nil:
-		s.event(ChildStartFailed, k, err)
+		s.event(ChildStartFailed, nc, err)
 		return err
 	}
-	k.p = p
-	delete(s.w.vague, s.key(k))
-	k.incarnation++
+	nc.p = p
+	delete(s.w.vague, s.key(nc))
+	nc.incarnation++
 	if again {
-		k.restarts++
+		nc.restarts++
 	}
-	k.enter("running", s.w.now)
-	s.event(ChildStarted, k, nil)
+	nc.enter("running", s.w.now)
+	s.event(ChildStarted, nc, nil)
 	return nil
 }
 
 // rest puts a child that is not restarted into its final state. Temporary and dynamic ones are forgotten.
-func (s *naiveSup) rest(k *naiveKid) {
-	k.enter("stopped", s.w.now)
-	if k.n.child.Restart == Temporary || s.p.node.dynamic() {
-		s.drop(k)
+func (s *naiveSup) rest(nc *naiveChild) {
+	nc.enter("stopped", s.w.now)
+	if nc.n.child.Restart == Temporary || s.p.node.isDynamic() {
+		s.drop(nc)
 	}
 }
 
 // key names a child as listings do.
-func (s *naiveSup) key(k *naiveKid) string {
-	i, _ := k.info(s)
+func (s *naiveSup) key(nc *naiveChild) string {
+	i, _ := nc.info(s)
 	return fmt.Sprintf("%s%q", s.p.label, i.ID)
 }
 
@@ -406,9 +406,9 @@ func (s *naiveSup) key(k *naiveKid) string {
 // fails.
 func (s *naiveSup) takeOther() error {
 	var oldest *naiveProc
-	for _, k := range s.kids {
-		if k.p != nil && !k.p.dead && (oldest == nil || k.p.serial < oldest.serial) {
-			oldest = k.p
+	for _, nc := range s.kids {
+		if nc.p != nil && !nc.p.dead && (oldest == nil || nc.p.serial < oldest.serial) {
+			oldest = nc.p
 		}
 	}
 	if oldest == nil {
@@ -418,47 +418,47 @@ func (s *naiveSup) takeOther() error {
 	return errSamePID
 }
 
-func (s *naiveSup) drop(k *naiveKid) {
-	s.kids = slices.DeleteFunc(s.kids, func(other *naiveKid) bool { return k == other })
+func (s *naiveSup) drop(nc *naiveChild) {
+	s.kids = slices.DeleteFunc(s.kids, func(other *naiveChild) bool { return nc == other })
 }
 
 // terminate stops children one at a time, the youngest first, and forgets temporary ones.
-func (s *naiveSup) terminate(kids []*naiveKid) {
-	for _, k := range slices.Backward(slices.Clone(kids)) {
-		if k.p != nil {
-			if k.p.dead {
-				s.w.early[k.p.label] = true
-				s.w.vague[s.key(k)] = true
+func (s *naiveSup) terminate(kids []*naiveChild) {
+	for _, nc := range slices.Backward(slices.Clone(kids)) {
+		if nc.p != nil {
+			if nc.p.dead {
+				s.w.early[nc.p.label] = true
+				s.w.vague[s.key(nc)] = true
 			}
-			k.p.cut = true
-			k.enter("stopping", s.w.now)
-			k.p.told(actors.Shutdown, k.n.child.Shutdown)
-			s.ended(k)
+			nc.p.cut = true
+			nc.enter("stopping", s.w.now)
+			nc.p.requestStop(actors.Shutdown, nc.n.child.Shutdown)
+			s.recordExit(nc)
 		}
-		s.rest(k)
+		s.rest(nc)
 	}
 }
 
-// ended records the end of a child's process, and removes its signal from the mailbox.
-func (s *naiveSup) ended(k *naiveKid) {
-	p := k.p
+// recordExit records the end of a child's process, and removes its signal from the mailbox.
+func (s *naiveSup) recordExit(nc *naiveChild) {
+	p := nc.p
 	s.mailbox = slices.DeleteFunc(s.mailbox, func(msg any) bool { return msg == naiveExit{p} })
-	k.last = p.reason
-	k.enter("stopped", s.w.now)
-	s.event(ChildExited, k, p.reason)
-	k.p, k.former = nil, p
+	nc.last = p.reason
+	nc.enter("stopped", s.w.now)
+	s.event(ChildExited, nc, p.reason)
+	nc.p, nc.former = nil, p
 }
 
 // end ends the supervisor. Dynamic children are all stopped at the same time.
 func (s *naiveSup) end(reason error) {
-	if s.p.node.dynamic() {
+	if s.p.node.isDynamic() {
 		begin, last := s.w.now, s.w.now
-		for _, k := range slices.Clone(s.kids) {
+		for _, nc := range slices.Clone(s.kids) {
 			s.w.now = begin
-			if k.p != nil && !k.p.dead {
-				s.w.together[k.p.label] = true
+			if nc.p != nil && !nc.p.dead {
+				s.w.together[nc.p.label] = true
 			}
-			s.terminate([]*naiveKid{k})
+			s.terminate([]*naiveChild{nc})
 			if s.w.now.After(last) {
 				last = s.w.now
 			}
@@ -473,19 +473,19 @@ func (s *naiveSup) end(reason error) {
 func (s *naiveSup) handle(msg any) {
 	switch msg := msg.(type) {
 	case naiveExit:
-		for _, k := range s.kids {
-			if k.p == msg.p {
-				s.exited(k)
+		for _, nc := range s.kids {
+			if nc.p == msg.p {
+				s.handleExit(nc)
 				return
 			}
 		}
 		// A signal from an unknown or already replaced process is ignored.
 	case naiveRetry:
-		switch k := msg.k; {
-		case k.state != "restarting" || k.attempt != msg.attempt:
+		switch nc := msg.k; {
+		case nc.state != "restarting" || nc.attempt != msg.attempt:
 			// The child has been dealt with in the meantime.
-		case msg.counted || s.allowed(k, k.why):
-			s.restart(k)
+		case msg.counted || s.allowRestart(nc, nc.why):
+			s.restart(nc)
 		}
 	case naiveStop:
 		s.end(msg.reason)
@@ -494,64 +494,64 @@ func (s *naiveSup) handle(msg any) {
 	}
 }
 
-// exited handles the death of a child.
-func (s *naiveSup) exited(k *naiveKid) {
-	reason := k.p.reason
-	lived := s.w.now.Sub(k.since)
-	s.ended(k)
+// handleExit handles the death of a child.
+func (s *naiveSup) handleExit(nc *naiveChild) {
+	reason := nc.p.reason
+	lived := s.w.now.Sub(nc.since)
+	s.recordExit(nc)
 	orderly := errors.Is(reason, actors.Normal) || errors.Is(reason, actors.Shutdown)
-	switch k.n.child.Restart {
+	switch nc.n.child.Restart {
 	case Permanent:
-		s.died(k, reason, lived)
+		s.handleDeath(nc, reason, lived)
 		return
 	case Transient:
 		if !orderly {
-			s.died(k, reason, lived)
+			s.handleDeath(nc, reason, lived)
 			return
 		}
 	}
-	s.rest(k)
+	s.rest(nc)
 	// Only a child that is not restarted can end the supervisor by auto-shutdown.
-	if !k.n.child.Significant {
+	if !nc.n.child.Significant {
 		return
 	}
-	others := slices.ContainsFunc(s.kids, func(o *naiveKid) bool { return o.n.child.Significant && o.state != "stopped" })
+	others := slices.ContainsFunc(s.kids, func(o *naiveChild) bool { return o.n.child.Significant && o.state != "stopped" })
 	if s.p.node.sup.AutoShutdown == AnySignificant || !others {
-		s.event(AutoShutdownBegun, k, reason)
+		s.event(AutoShutdownBegun, nc, reason)
 		s.end(actors.Shutdown)
 	}
 }
 
-// died handles the death of a child that is to be restarted, at once or after a back-off.
-func (s *naiveSup) died(k *naiveKid, reason error, lived time.Duration) {
+// handleDeath handles the death of a child that is to be restarted, at once or after a back-off.
+func (s *naiveSup) handleDeath(nc *naiveChild, reason error, lived time.Duration) {
 	backoff := s.p.node.sup.Backoff
 	if lived >= max(backoff.Min, backoff.Max) {
-		k.row = 0
+		nc.row = 0
 	}
 	switch {
-	case !s.allowed(k, reason):
+	case !s.allowRestart(nc, reason):
 	case backoff.Min > 0:
-		s.again(k, reason, true) // the delay begins with the death
-		s.terminate(slices.DeleteFunc(s.group(k), func(o *naiveKid) bool { return o == k }))
+		s.again(nc, reason, true) // the delay begins with the death
+		s.terminate(slices.DeleteFunc(s.group(nc), func(o *naiveChild) bool { return o == nc }))
 	default:
-		s.restart(k)
+		s.restart(nc)
 	}
 }
 
 // again delays a restart, by a back-off or, as in OTP, by a message to itself, so that other requests come in between.
-func (s *naiveSup) again(k *naiveKid, why error, counted bool) {
+func (s *naiveSup) again(nc *naiveChild, why error, counted bool) {
 	backoff := s.p.node.sup.Backoff
 	wait := backoff.Min
-	for i := 0; i < k.row && wait < backoff.Max; i++ {
+	for i := 0; i < nc.row && wait < backoff.Max; i++ {
 		wait = min(2*wait, backoff.Max)
 	}
-	k.row++
-	k.attempt++
-	k.why, k.due = why, s.w.now.Add(wait)
-	k.enter("restarting", s.w.now)
-	retry := naiveRetry{k, k.attempt, counted}
+	nc.row++
+	nc.attempt++
+	nc.why, nc.due = why, s.w.now.Add(wait)
+	nc.enter("restarting", s.w.now)
+	retry := naiveRetry{nc, nc.attempt, counted}
 	if wait > 0 {
-		s.w.at = append(s.w.at, naiveTimer{k.due, s, retry})
+		s.w.at = append(s.w.at, naiveTimer{nc.due, s, retry})
 	} else {
 		s.w.ring()
 		s.mailbox = append(s.mailbox, retry)
@@ -579,37 +579,37 @@ func (s *naiveSup) recent() (n, intensity int, period time.Duration) {
 	return n, intensity, period
 }
 
-// allowed counts a restart, which may be a failed attempt, and ends the supervisor if it is one too many.
-func (s *naiveSup) allowed(k *naiveKid, reason error) bool {
+// allowRestart counts a restart, which may be a failed attempt, and ends the supervisor if it is one too many.
+func (s *naiveSup) allowRestart(nc *naiveChild, reason error) bool {
 	s.restarts = append(s.restarts, s.w.now)
 	if n, intensity, _ := s.recent(); n > intensity {
-		s.event(GaveUp, k, reason)
-		s.rest(k)
-		s.end(actors.ShutdownWith(&GaveUpError{Supervisor: s.p.node.path, ID: k.n.child.ID, Err: reason}))
+		s.event(GaveUp, nc, reason)
+		s.rest(nc)
+		s.end(actors.ShutdownWith(&GaveUpError{Supervisor: s.p.node.path, ID: nc.n.child.ID, Err: reason}))
 		return false
 	}
-	s.event(ChildRestarting, k, reason)
+	s.event(ChildRestarting, nc, reason)
 	return true
 }
 
-// group returns the children that are restarted together with k, including k.
-func (s *naiveSup) group(k *naiveKid) []*naiveKid {
+// group returns the children that are restarted together with nc, including nc.
+func (s *naiveSup) group(nc *naiveChild) []*naiveChild {
 	switch s.p.node.sup.Strategy {
 	case OneForAll:
 		return slices.Clone(s.kids)
 	case RestForOne:
-		return slices.Clone(s.kids[slices.Index(s.kids, k):])
+		return slices.Clone(s.kids[slices.Index(s.kids, nc):])
 	default:
-		return []*naiveKid{k}
+		return []*naiveChild{nc}
 	}
 }
 
 // restart does a restart that has been counted. If a start fails, it is tried again from that child, with the same
 // strategy.
-func (s *naiveSup) restart(k *naiveKid) {
-	group := s.group(k)
+func (s *naiveSup) restart(nc *naiveChild) {
+	group := s.group(nc)
 	if strategy := s.p.node.sup.Strategy; strategy == OneForAll || strategy == RestForOne {
-		k.enter("stopped", s.w.now)
+		nc.enter("stopped", s.w.now)
 		s.terminate(group)
 	}
 	for _, member := range group {
@@ -619,7 +619,7 @@ func (s *naiveSup) restart(k *naiveKid) {
 		if err := s.start(member, true); err != nil {
 			s.again(member, err, false)
 			if s.p.node.sup.Backoff.Min > 0 {
-				s.terminate(slices.DeleteFunc(s.group(member), func(o *naiveKid) bool { return o == member }))
+				s.terminate(slices.DeleteFunc(s.group(member), func(o *naiveChild) bool { return o == member }))
 			}
 			return
 		}
@@ -635,54 +635,54 @@ func (s *naiveSup) call(o op) {
 		s.addWith(o)
 		return
 	}
-	k, err := s.find(o)
+	nc, err := s.find(o)
 	if err != nil {
 		s.w.answer(o.call, nil, err)
 		return
 	}
 	switch o.kind {
 	case opTerm, opTermPID:
-		if k != nil {
-			s.terminate([]*naiveKid{k})
+		if nc != nil {
+			s.terminate([]*naiveChild{nc})
 		}
 		s.w.answer(o.call, nil, nil)
 		return
 	case opWhich, opWhichPID:
-		info, label := k.info(s)
+		info, label := nc.info(s)
 		s.w.answers = append(s.w.answers, callResult{o.call, answerText(o.call, s.w.now, infoText(info, label), nil)})
 		return
 	case opSpec, opSpecPID:
-		s.w.answers = append(s.w.answers, callResult{o.call, answerText(o.call, s.w.now, specText(k.spec(s)), nil)})
+		s.w.answers = append(s.w.answers, callResult{o.call, answerText(o.call, s.w.now, specText(nc.spec(s)), nil)})
 		return
 	}
-	switch k.state {
+	switch nc.state {
 	case "running":
 		s.w.answer(o.call, nil, ErrRunning)
 	case "restarting":
 		s.w.answer(o.call, nil, ErrRestarting)
 	default:
 		if o.kind == opDelete {
-			s.drop(k)
+			s.drop(nc)
 			s.w.answer(o.call, nil, nil)
 			return
 		}
-		s.w.answer(o.call, k.p, s.failure(k, s.start(k, false)))
+		s.w.answer(o.call, nc.p, s.failure(nc, s.start(nc, false)))
 	}
 }
 
 // find returns the child that a request is about, or neither child nor error for one that is dead and forgotten.
-func (s *naiveSup) find(o op) (*naiveKid, error) {
+func (s *naiveSup) find(o op) (*naiveChild, error) {
 	byPID := o.kind == opTermPID || o.kind == opWhichPID || o.kind == opSpecPID
 	switch {
-	case byPID && !s.p.node.dynamic():
+	case byPID && !s.p.node.isDynamic():
 		return nil, ErrNotFound
-	case !byPID && s.p.node.dynamic():
+	case !byPID && s.p.node.isDynamic():
 		return nil, ErrSimpleOneForOne
 	}
-	for _, k := range s.kids {
-		if !byPID && k.n.child.ID == o.id || byPID && k.p != nil && k.p.label == o.child ||
-			byPID && k.state == "restarting" && k.former.label == o.child {
-			return k, nil
+	for _, nc := range s.kids {
+		if !byPID && nc.n.child.ID == o.id || byPID && nc.p != nil && nc.p.label == o.child ||
+			byPID && nc.state == "restarting" && nc.former.label == o.child {
+			return nc, nil
 		}
 	}
 	if o.kind == opTermPID && s.w.alive[o.child] == nil {
@@ -693,22 +693,22 @@ func (s *naiveSup) find(o op) (*naiveKid, error) {
 
 // addWith is StartChildWith.
 func (s *naiveSup) addWith(o op) {
-	if !s.p.node.dynamic() {
+	if !s.p.node.isDynamic() {
 		s.w.answer(o.call, nil, ErrNotSimpleOneForOne)
 		return
 	}
-	k := &naiveKid{n: s.p.node.children[0].as(o.id), state: "stopped", since: s.w.now}
-	s.kids = append(s.kids, k)
-	err := s.start(k, false)
+	nc := &naiveChild{n: s.p.node.children[0].as(o.id), state: "stopped", since: s.w.now}
+	s.kids = append(s.kids, nc)
+	err := s.start(nc, false)
 	if err != nil {
-		s.drop(k)
+		s.drop(nc)
 	}
-	s.w.answer(o.call, k.p, err)
+	s.w.answer(o.call, nc.p, err)
 }
 
 // add is StartChild.
 func (s *naiveSup) add(o op) {
-	if s.p.node.dynamic() {
+	if s.p.node.isDynamic() {
 		s.w.answer(o.call, nil, ErrSimpleOneForOne)
 		return
 	}
@@ -720,9 +720,9 @@ func (s *naiveSup) add(o op) {
 		s.w.answer(o.call, nil, err)
 		return
 	}
-	for _, k := range s.kids {
-		if k.n.child.ID == spec.ID {
-			if k.p != nil {
+	for _, nc := range s.kids {
+		if nc.n.child.ID == spec.ID {
+			if nc.p != nil {
 				s.w.answer(o.call, nil, &AlreadyStartedError{ID: spec.ID})
 			} else {
 				s.w.answer(o.call, nil, ErrAlreadyPresent)
@@ -730,22 +730,22 @@ func (s *naiveSup) add(o op) {
 			return
 		}
 	}
-	k := &naiveKid{n: o.node, state: "stopped", since: s.w.now}
-	s.kids = append(s.kids, k)
-	err := s.start(k, false)
+	nc := &naiveChild{n: o.node, state: "stopped", since: s.w.now}
+	s.kids = append(s.kids, nc)
+	err := s.start(nc, false)
 	if err != nil {
-		s.drop(k)
+		s.drop(nc)
 	}
-	s.w.answer(o.call, k.p, s.failure(k, err))
+	s.w.answer(o.call, nc.p, s.failure(nc, err))
 }
 
 // failure is the answer to a failed start request. If an unrelated process has the name, it is the bare error, as in
 // OTP's case already_started_outside_supervisor.
-func (s *naiveSup) failure(k *naiveKid, err error) error {
+func (s *naiveSup) failure(nc *naiveChild, err error) error {
 	if _, taken := any(err).(*actors.AlreadyStartedError); taken || err == nil {
 		return err
 	}
-	return &StartError{Supervisor: s.p.node.path, ID: k.n.child.ID, Err: err}
+	return &StartError{Supervisor: s.p.node.path, ID: nc.n.child.ID, Err: err}
 }
 
 var sinces = regexp.MustCompile(" since=[^ ]*")
@@ -818,29 +818,29 @@ func (w *naiveWorld) take() []string {
 
 func (s *naiveSup) list(depth int) {
 	n := Counts{Specs: len(s.kids)}
-	if s.p.node.dynamic() {
+	if s.p.node.isDynamic() {
 		n.Specs = 1
 	}
-	for _, k := range s.kids {
-		if k.p != nil {
+	for _, nc := range s.kids {
+		if nc.p != nil {
 			n.Active++
 		}
-		if k.n.sup != nil {
+		if nc.n.sup != nil {
 			n.Supervisors++
 		} else {
 			n.Workers++
 		}
 	}
 	s.w.trace = append(s.w.trace, countsText(s.p.label, n, nil))
-	for _, k := range s.kids {
-		info, label := k.info(s)
+	for _, nc := range s.kids {
+		info, label := nc.info(s)
 		line := listText(depth, s.p.label, info, label)
-		if k.p == nil || k.p.sup == nil {
+		if nc.p == nil || nc.p.sup == nil {
 			s.w.trace = append(s.w.trace, line)
 			continue
 		}
-		s.w.trace = append(s.w.trace, line+k.p.sup.text())
-		k.p.sup.list(depth + 1)
+		s.w.trace = append(s.w.trace, line+nc.p.sup.text())
+		nc.p.sup.list(depth + 1)
 	}
 }
 
@@ -853,18 +853,18 @@ func (s *naiveSup) text() string {
 }
 
 // spec returns the part of a child's spec that a supervisor keeps; a template is kept whole.
-func (k *naiveKid) spec(s *naiveSup) ChildSpec {
-	spec := k.n.child
+func (nc *naiveChild) spec(s *naiveSup) ChildSpec {
+	spec := nc.n.child
 	switch {
 	case spec.Shutdown != 0:
-	case k.n.sup != nil:
+	case nc.n.sup != nil:
 		spec.Shutdown = Infinity
 	default:
 		spec.Shutdown = After(5 * time.Second)
 	}
 	start := func(*actors.Context) (*actors.PID, error) { return nil, nil }
 	switch {
-	case s.p.node.dynamic():
+	case s.p.node.isDynamic():
 		spec.StartWith = func(c *actors.Context, _ any) (*actors.PID, error) { return start(c) }
 	case spec.Restart != Temporary:
 		spec.Start = start
@@ -873,28 +873,28 @@ func (k *naiveKid) spec(s *naiveSup) ChildSpec {
 }
 
 // info describes a child, and names its process.
-func (k *naiveKid) info(s *naiveSup) (i ChildInfo, label string) {
+func (nc *naiveChild) info(s *naiveSup) (i ChildInfo, label string) {
 	i = ChildInfo{
-		ID: k.n.child.ID, Type: k.n.child.Type, Restart: k.n.child.Restart, State: k.state, Since: k.since,
-		Incarnation: k.incarnation, Restarts: k.restarts, LastExit: k.last,
+		ID: nc.n.child.ID, Type: nc.n.child.Type, Restart: nc.n.child.Restart, State: nc.state, Since: nc.since,
+		Incarnation: nc.incarnation, Restarts: nc.restarts, LastExit: nc.last,
 	}
-	if s.p.node.dynamic() {
+	if s.p.node.isDynamic() {
 		i.ID = ""
 	}
-	if k.state == "restarting" {
-		i.RetryAt = k.due
+	if nc.state == "restarting" {
+		i.RetryAt = nc.due
 	}
-	if k.p == nil {
+	if nc.p == nil {
 		return i, "-"
 	}
-	return i, k.p.label
+	return i, nc.p.label
 }
 
 // childrenOf returns the living children of a supervisor.
 func (w *naiveWorld) childrenOf(sup string) (labels []string) {
-	for _, k := range w.alive[sup].sup.kids {
-		if k.p != nil && !k.p.dead {
-			labels = append(labels, k.p.label)
+	for _, nc := range w.alive[sup].sup.kids {
+		if nc.p != nil && !nc.p.dead {
+			labels = append(labels, nc.p.label)
 		}
 	}
 	return labels

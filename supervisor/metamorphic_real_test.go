@@ -18,7 +18,7 @@ import (
 // continues after a start. When all processes are waiting, the story chooses which one runs next. So the story decides the order of
 // events, and can produce any possible order.
 type realWorld struct {
-	*house
+	*worldHost
 	plans *plans
 	root  *actors.PID
 
@@ -50,29 +50,29 @@ type realProc struct {
 	inside bool  // a callback runs or waits in the middle
 	ending error // the exit reason of a worker that stops slowly
 
-	sup     *supervisor          // nil for a worker
-	running map[string]*realProc // its children with a process, by id, as its events tell
-	told    int                  // the events about this process: its start and its exit
+	sup      *supervisor          // nil for a worker
+	running  map[string]*realProc // its children with a process, by id, as its events tell
+	reported int                  // the events about this process: its start and its exit
 }
 
-// house hosts one realWorld after the other, because a system costs more than a story.
-type house struct {
+// worldHost hosts one realWorld after the other, because a system costs more than a story.
+type worldHost struct {
 	sys   *actors.System
 	clock *stepClock
 	tap   *actors.PID // runs all the time, for Bus.Forward
 }
 
-func newHouse() *house {
-	h := &house{clock: newStepClock()}
+func newWorldHost() *worldHost {
+	h := &worldHost{clock: newStepClock()}
 	h.sys = actors.NewSystem(actors.Options{Clock: h.clock})
 	h.tap, _ = h.sys.Start(context.Background(), actors.Base{})
 	return h
 }
 
-func newRealWorld(h *house) *realWorld {
+func newRealWorld(h *worldHost) *realWorld {
 	h.clock.set(epoch)
 	return &realWorld{
-		house: h, plans: newPlans(), byLabel: map[string]*realProc{}, byPID: map[*actors.PID]*realProc{},
+		worldHost: h, plans: newPlans(), byLabel: map[string]*realProc{}, byPID: map[*actors.PID]*realProc{},
 	}
 }
 
@@ -136,7 +136,7 @@ func (w *realWorld) supSpec(n *node) Spec {
 	s.Name = n.path
 	for _, child := range n.children {
 		c := w.spec(child)
-		if n.dynamic() {
+		if n.isDynamic() {
 			c.Start, c.StartWith = nil, func(c *actors.Context, arg any) (*actors.PID, error) { return w.start(child.as(arg.(string)))(c) }
 		}
 		s.Children = append(s.Children, c)
@@ -237,15 +237,15 @@ func (w *realWorld) check(sup *realProc, e Event) {
 	w.mu.Unlock()
 	switch e.Kind {
 	case ChildStarted:
-		must(child.told == 0, "not a new process")
-		must(sup.running[e.ID] == nil || sup.node.dynamic(), "two processes of one child")
-		child.told++
+		must(child.reported == 0, "not a new process")
+		must(sup.running[e.ID] == nil || sup.node.isDynamic(), "two processes of one child")
+		child.reported++
 		sup.running[e.ID] = child
 	case ChildExited:
-		must(child.told == 1, "it has not started, or exited before")
+		must(child.reported == 1, "it has not started, or exited before")
 		must(!child.pid.Alive(), "a living process")
 		must(e.Reason == child.pid.Reason(), "another reason") //nolint:errorlint // this very one
-		child.told++
+		child.reported++
 		delete(sup.running, e.ID)
 	}
 }
@@ -263,7 +263,7 @@ func (w *realWorld) checkRest() {
 		if stopping == 0 && (m.ending || m.job != nil || len(m.backlog) > 0) {
 			w.linef("broken: %s waits for nothing", p.label)
 		}
-		if stopping > 1 && !m.dynamic() {
+		if stopping > 1 && !m.isDynamic() {
 			w.linef("broken: %s stops several children at a time", p.label)
 		}
 	}
@@ -520,7 +520,7 @@ func (w *realWorld) fire(t *stepTimer) {
 }
 
 // take returns the trace since the last take: events first, then deaths, answers, and listings. Call it when everything
-// is at rest.
+// is idle.
 func (w *realWorld) take() []string {
 	w.unseen = slices.DeleteFunc(w.unseen, func(p *realProc) bool {
 		if p.pid.Alive() {

@@ -39,7 +39,7 @@ func (n *node) move(from, to string) *node {
 	return &moved
 }
 
-func (n *node) dynamic() bool { return n.sup != nil && n.sup.Strategy == SimpleOneForOne }
+func (n *node) isDynamic() bool { return n.sup != nil && n.sup.Strategy == SimpleOneForOne }
 
 // startKind is how a start ends.
 type startKind uint8

@@ -30,12 +30,12 @@ var (
 // A story that fails is printed with its seed. To repeat it: go test ./supervisor -run TestMetamorphic -seed N -trees 1
 func TestMetamorphic(t *testing.T) {
 	seen := map[string]int{}
-	const perHouse = 50
-	for first := 0; first < *trees && !t.Failed(); first += perHouse {
+	const perHost = 50
+	for first := 0; first < *trees && !t.Failed(); first += perHost {
 		synctest.Test(t, func(t *testing.T) {
-			h := newHouse()
+			h := newWorldHost()
 			defer func() { require.NoError(t, h.sys.Close(context.Background())) }()
-			for i := range min(perHouse, *trees-first) {
+			for i := range min(perHost, *trees-first) {
 				newTelling(t, h, *seed+uint64(first+i), seen).tell()
 			}
 		})
@@ -48,11 +48,11 @@ func TestMetamorphic(t *testing.T) {
 // farAway is after the end of all stories.
 var farAway = epoch.AddDate(100, 0, 0)
 
-// telling is one story being played.
-type telling struct {
+// storyRun is one story being played.
+type storyRun struct {
 	t      *testing.T
 	seed   uint64
-	teller *teller
+	teller *storyGenerator
 	real   *realWorld
 	naive  *naiveWorld // nil unless plain
 	turns  *rand.Rand
@@ -60,8 +60,8 @@ type telling struct {
 	seen   map[string]int
 }
 
-func newTelling(t *testing.T, h *house, seed uint64, seen map[string]int) *telling {
-	s := &telling{t: t, seed: seed, real: newRealWorld(h), turns: rand.New(rand.NewPCG(seed, 2)), seen: seen}
+func newTelling(t *testing.T, h *worldHost, seed uint64, seen map[string]int) *storyRun {
+	s := &storyRun{t: t, seed: seed, real: newRealWorld(h), turns: rand.New(rand.NewPCG(seed, 2)), seen: seen}
 	plain := seed%2 == 0
 	s.teller = newTeller(seed, plain)
 	s.teller.children = s.real.childrenOf
@@ -71,17 +71,17 @@ func newTelling(t *testing.T, h *house, seed uint64, seen map[string]int) *telli
 	return s
 }
 
-func (s *telling) tell() {
+func (s *storyRun) tell() {
 	defer func() { require.NoErrorf(s.t, s.real.end(), "seed %d", s.seed) }()
 	root, plan := s.teller.tree()
 	for _, o := range plan {
-		s.tellOne(o)
+		s.playOne(o)
 	}
-	s.tellOne(s.teller.call(op{kind: opBoot, node: root}))
+	s.playOne(s.teller.call(op{kind: opBoot, node: root}))
 	s.rest()
 	for _, sup := range s.cast().sups {
-		if s.teller.nodes[pathOf(sup)].dynamic() && s.teller.chance(80) {
-			s.tellAll(s.teller.populate(sup))
+		if s.teller.nodes[pathOf(sup)].isDynamic() && s.teller.chance(80) {
+			s.playAll(s.teller.populate(sup))
 			s.rest()
 		}
 	}
@@ -95,71 +95,71 @@ func (s *telling) tell() {
 	s.rest()
 	c := s.cast()
 	if len(c.sups) > 0 && s.teller.chance(70) {
-		s.tellOne(s.teller.call(op{kind: opStop, target: c.sups[0], reason: s.teller.signal()}))
+		s.playOne(s.teller.call(op{kind: opStop, target: c.sups[0], reason: s.teller.signal()}))
 		s.rest()
-		s.tellOne(op{kind: opSettle})
+		s.playOne(op{kind: opSettle})
 	}
 }
 
-// rest waits until everything is at rest, and reports whether the story can continue.
-func (s *telling) rest() bool {
+// rest waits until everything is idle, and reports whether the story can continue.
+func (s *storyRun) rest() bool {
 	if s.naive != nil {
-		return s.tellOne(op{kind: opSettle}) && s.real.root.Alive()
+		return s.playOne(op{kind: opSettle}) && s.real.root.Alive()
 	}
-	return s.tellOne(op{kind: opRest}) && len(s.cast().sups) > 0
+	return s.playOne(op{kind: opRest}) && len(s.cast().sups) > 0
 }
 
 // atRandom makes a few things happen, overlapping each other.
-func (s *telling) atRandom() {
-	t := s.teller
-	for range 1 + t.rng.IntN(4) {
+func (s *storyRun) atRandom() {
+	g := s.teller
+	for range 1 + g.rng.IntN(4) {
 		if c := s.cast(); len(c.sups) > 0 {
-			s.tellAll(t.next(c))
+			s.playAll(g.next(c))
 		}
-		if t.chance(50) {
-			s.tellOne(op{kind: opTurns, turns: 1 + t.rng.IntN(6)})
+		if g.chance(50) {
+			s.playOne(op{kind: opTurns, turns: 1 + g.rng.IntN(6)})
 		}
 	}
-	if t.chance(40) {
-		s.tellOne(op{kind: opRest})
-		d := among(t, time.Millisecond, 200*time.Millisecond, 500*time.Millisecond, time.Second, 3*time.Second, 10*time.Second)
-		s.tellOne(op{kind: opAdvance, d: d})
+	if g.chance(40) {
+		s.playOne(op{kind: opRest})
+		d := among(g, time.Millisecond, 200*time.Millisecond, 500*time.Millisecond, time.Second, 3*time.Second, 10*time.Second)
+		s.playOne(op{kind: opAdvance, d: d})
 	}
 }
 
 // plainly plays one event, or several for the same supervisor.
-func (s *telling) plainly() {
-	t := s.teller
+func (s *storyRun) plainly() {
+	g := s.teller
 	c := s.naiveCast()
-	if t.chance(15) {
-		s.tellOne(op{kind: opAdvance, d: among(t, time.Millisecond, time.Second, 6*time.Second)})
+	if g.chance(15) {
+		s.playOne(op{kind: opAdvance, d: among(g, time.Millisecond, time.Second, 6*time.Second)})
 	}
-	if t.chance(60) {
-		s.tellAll(t.next(c))
+	if g.chance(60) {
+		s.playAll(g.next(c))
 		return
 	}
-	sup := among(t, c.sups...)
-	s.tellAll(t.commotion(sup, s.naive.childrenOf(sup)))
-	for t.chance(40) {
+	sup := among(g, c.sups...)
+	s.playAll(g.commotion(sup, s.naive.childrenOf(sup)))
+	for g.chance(40) {
 		// Whatever is in progress there continues meanwhile.
-		s.tellOne(op{kind: opAdvance, d: among(t, 100*time.Millisecond, 260*time.Millisecond, time.Second)})
+		s.playOne(op{kind: opAdvance, d: among(g, 100*time.Millisecond, 260*time.Millisecond, time.Second)})
 		if s.naive.alive[sup] == nil {
 			return
 		}
 		living := s.naive.childrenOf(sup)
-		if child := among(t, append(living, "")...); child != "" && s.naive.alive[child].sup == nil && t.chance(50) {
-			s.tellOne(op{kind: opDie, target: child, reason: t.reason()})
+		if child := among(g, append(living, "")...); child != "" && s.naive.alive[child].sup == nil && g.chance(50) {
+			s.playOne(op{kind: opDie, target: child, reason: g.reason()})
 		} else {
-			s.tellAll(t.commotion(sup, living))
+			s.playAll(g.commotion(sup, living))
 		}
 	}
-	for s.rest() && s.naive.alive[sup] != nil && t.chance(50) {
-		s.tellOne(t.question(sup))
+	for s.rest() && s.naive.alive[sup] != nil && g.chance(50) {
+		s.playOne(g.question(sup))
 	}
 }
 
 // cast returns the living processes, the oldest first.
-func (s *telling) cast() (c cast) {
+func (s *storyRun) cast() (c cast) {
 	for _, p := range s.real.unseen {
 		switch {
 		case !p.pid.Alive():
@@ -173,7 +173,7 @@ func (s *telling) cast() (c cast) {
 }
 
 // naiveCast returns the living processes of naiveWorld's tree.
-func (s *telling) naiveCast() (c cast) {
+func (s *storyRun) naiveCast() (c cast) {
 	for _, label := range slices.Sorted(maps.Keys(s.naive.alive)) {
 		if s.naive.alive[label].sup != nil {
 			c.sups = append(c.sups, label)
@@ -184,14 +184,14 @@ func (s *telling) naiveCast() (c cast) {
 	return c
 }
 
-func (s *telling) tellAll(ops []op) {
+func (s *storyRun) playAll(ops []op) {
 	for _, o := range ops {
-		s.tellOne(o)
+		s.playOne(o)
 	}
 }
 
-// tellOne makes o happen. Once everything is idle, it checks the invariants.
-func (s *telling) tellOne(o op) bool {
+// playOne makes o happen. Once everything is idle, it checks the invariants.
+func (s *storyRun) playOne(o op) bool {
 	if s.naive != nil {
 		o = s.ahead(o)
 	}
@@ -208,7 +208,7 @@ func (s *telling) tellOne(o op) bool {
 }
 
 // ahead plays o in naiveWorld first, since that cannot stop partway, and returns what the real one is to do.
-func (s *telling) ahead(o op) op {
+func (s *storyRun) ahead(o op) op {
 	switch o.kind {
 	case opAdvance:
 		if s.naive.settle(s.naive.now.Add(o.d)) {
@@ -223,7 +223,7 @@ func (s *telling) ahead(o op) op {
 }
 
 // naively plays o in naiveWorld, and compares the result with that of the real one.
-func (s *telling) naively(o op, got []string) bool {
+func (s *storyRun) naively(o op, got []string) bool {
 	switch o.kind {
 	case opPlan, opUsual:
 		s.naive.plans.change(o)
@@ -246,7 +246,7 @@ func (s *telling) naively(o op, got []string) bool {
 }
 
 // happen makes o happen in the real world. If everything becomes idle, it returns the observable state.
-func (s *telling) happen(o op) []string {
+func (s *storyRun) happen(o op) []string {
 	w := s.real
 	switch o.kind {
 	case opPlan, opUsual:
@@ -275,7 +275,7 @@ func (s *telling) happen(o op) []string {
 	return w.take()
 }
 
-func (s *telling) run() bool {
+func (s *storyRun) run() bool {
 	n := s.real.ready()
 	if n == 0 {
 		return false
@@ -285,7 +285,7 @@ func (s *telling) run() bool {
 }
 
 // settle lets all processes finish their pending work.
-func (s *telling) settle() {
+func (s *storyRun) settle() {
 	for n := 0; s.run(); n++ {
 		if n > 100_000 {
 			s.fail("it does not come to rest")
@@ -294,7 +294,7 @@ func (s *telling) settle() {
 }
 
 // agree compares the traces of the two worlds.
-func (s *telling) agree(want, got []string) bool {
+func (s *storyRun) agree(want, got []string) bool {
 	if slices.Equal(want, got) {
 		return true
 	}
@@ -309,7 +309,7 @@ func (s *telling) agree(want, got []string) bool {
 }
 
 // fail prints the story.
-func (s *telling) fail(how string) {
+func (s *storyRun) fail(how string) {
 	s.t.Helper()
 	var b strings.Builder
 	for _, o := range s.ops {
@@ -319,7 +319,7 @@ func (s *telling) fail(how string) {
 }
 
 // count adds a line of the trace to the statistics of what the stories covered.
-func (s *telling) count(line string) {
+func (s *storyRun) count(line string) {
 	f := strings.Fields(line)
 	switch {
 	case f[0] == "event":

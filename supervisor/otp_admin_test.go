@@ -39,7 +39,7 @@ func TestOTP_child_adm(t *testing.T) {
 			require.Same(t, supervisor.ErrRunning, err)
 			require.Same(t, supervisor.ErrRunning, supervisor.DeleteChild(ctx, sup, "child1"))
 			require.True(t, pid.Alive())
-			requireKids(t, sup, kid{"child1", pid})
+			requireKids(t, sup, childSummary{"child1", pid})
 			workers.RequireCounts(t, sup, 1, 1, 0, 1)
 		}
 		running(first)
@@ -52,7 +52,7 @@ func TestOTP_child_adm(t *testing.T) {
 		down := func() {
 			t.Helper()
 			synctest.Wait()
-			requireKids(t, sup, kid{"child1", nil})
+			requireKids(t, sup, childSummary{"child1", nil})
 			workers.RequireCounts(t, sup, 1, 0, 0, 1)
 		}
 		down()
@@ -130,7 +130,7 @@ func TestOTP_child_adm_simple(t *testing.T) {
 		first := startDynamic(t, sup, 1, workers.Worker{})[0]
 		second := startDynamic(t, sup, 1, workers.Worker{})[0]
 		require.NotSame(t, first, second)
-		requireKids(t, sup, kid{"", second}, kid{"", first})
+		requireKids(t, sup, childSummary{"", second}, childSummary{"", first})
 		workers.RequireCounts(t, sup, 1, 2, 0, 2)
 
 		// Ids do not work here, not even that of the template.
@@ -142,16 +142,16 @@ func TestOTP_child_adm_simple(t *testing.T) {
 		}
 		_, err := supervisor.StartChild(ctx, sup, workers.Worker{}.Child("child1"))
 		require.Same(t, supervisor.ErrSimpleOneForOne, err)
-		requireKids(t, sup, kid{"", second}, kid{"", first})
+		requireKids(t, sup, childSummary{"", second}, childSummary{"", first})
 
-		// TerminateChild by process stops a child for good, whatever its restart type; a dead one is no error.
+		// TerminateChild by process stops a child permanently, regardless of its restart type; a dead one is no error.
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, first))
 		require.Equal(t, actors.Shutdown, first.Reason())
 		synctest.Wait()
-		requireKids(t, sup, kid{"", second})
+		requireKids(t, sup, childSummary{"", second})
 		workers.RequireCounts(t, sup, 1, 1, 0, 1)
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, first))
-		requireKids(t, sup, kid{"", second})
+		requireKids(t, sup, childSummary{"", second})
 
 		// Nor is a dead process that never was a child. A live one is refused and left alone.
 		dead := actortest.NewProbe().Start(t, parent.PID.System())
@@ -162,7 +162,7 @@ func TestOTP_child_adm_simple(t *testing.T) {
 		stranger := actortest.NewProbe().Start(t, parent.PID.System())
 		require.Same(t, supervisor.ErrNotFound, supervisor.TerminateChild(ctx, sup, stranger))
 		require.True(t, stranger.Alive())
-		requireKids(t, sup, kid{"", second})
+		requireKids(t, sup, childSummary{"", second})
 		parent.Shutdown(t, sup)
 	})
 }
@@ -184,14 +184,14 @@ func TestOTP_extra_return(t *testing.T) {
 		require.Equal(t, 1, <-extra)
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, "child1"))
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, "child1"))
-		requireKids(t, sup, kid{"child1", nil})
+		requireKids(t, sup, childSummary{"child1", nil})
 		_, err := supervisor.StartChild(ctx, sup, spec)
 		require.Same(t, supervisor.ErrAlreadyPresent, err)
 
 		second, err := supervisor.RestartChild(ctx, sup, "child1")
 		require.NoError(t, err)
 		require.Equal(t, 2, <-extra)
-		requireKids(t, sup, kid{"child1", second})
+		requireKids(t, sup, childSummary{"child1", second})
 		_, err = supervisor.RestartChild(ctx, sup, "child1")
 		require.Same(t, supervisor.ErrRunning, err)
 		require.Same(t, supervisor.ErrRunning, supervisor.DeleteChild(ctx, sup, "child1"))
@@ -416,12 +416,12 @@ func TestOTP_which_children(t *testing.T) {
 		unknown("child1")
 
 		first := startWorker(t, sup, "child1", workers.Worker{})
-		requireKids(t, sup, kid{"child1", first})
+		requireKids(t, sup, childSummary{"child1", first})
 		which("child1", first, "running")
 		unknown("child2")
 
 		second := startWorker(t, sup, "child2", workers.Worker{}, func(c *supervisor.ChildSpec) { c.Type = supervisor.TypeSupervisor })
-		requireKids(t, sup, kid{"child2", second}, kid{"child1", first})
+		requireKids(t, sup, childSummary{"child2", second}, childSummary{"child1", first})
 		which("child1", first, "running")
 		which("child2", second, "running")
 		info, err := supervisor.WhichChild(ctx, sup, "child2")
@@ -429,19 +429,19 @@ func TestOTP_which_children(t *testing.T) {
 		require.Equal(t, supervisor.TypeSupervisor, info.Type)
 
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, "child1"))
-		requireKids(t, sup, kid{"child2", second}, kid{"child1", nil})
+		requireKids(t, sup, childSummary{"child2", second}, childSummary{"child1", nil})
 		which("child1", nil, "stopped")
 		third, err := supervisor.RestartChild(ctx, sup, "child1")
 		require.NoError(t, err)
-		requireKids(t, sup, kid{"child2", second}, kid{"child1", third})
+		requireKids(t, sup, childSummary{"child2", second}, childSummary{"child1", third})
 		which("child1", third, "running")
 
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, "child1"))
 		require.NoError(t, supervisor.DeleteChild(ctx, sup, "child1"))
-		requireKids(t, sup, kid{"child2", second})
+		requireKids(t, sup, childSummary{"child2", second})
 		unknown("child1")
 		fourth := startWorker(t, sup, "child1", workers.Worker{})
-		requireKids(t, sup, kid{"child1", fourth}, kid{"child2", second})
+		requireKids(t, sup, childSummary{"child1", fourth}, childSummary{"child2", second})
 		_, err = supervisor.WhichChild(ctx, sup, fourth)
 		require.Same(t, supervisor.ErrNotFound, err, "it is known by its id")
 	})
@@ -454,11 +454,11 @@ func TestOTP_which_children_simple_one_for_one(t *testing.T) {
 		sup := parent.Supervisor(t, simpleSpec(supervisor.Permanent, 0))
 		requireKids(t, sup)
 		var pids []*actors.PID
-		var kids []kid
+		var kids []childSummary
 		for range 3 {
 			pid := startDynamic(t, sup, 1, workers.Worker{})[0]
 			pids = append(pids, pid)
-			kids = append([]kid{{"", pid}}, kids...)
+			kids = append([]childSummary{{"", pid}}, kids...)
 			requireKids(t, sup, kids...)
 		}
 		for _, pid := range pids {
@@ -481,7 +481,7 @@ func TestOTP_which_children_simple_one_for_one(t *testing.T) {
 		unknown(nil)
 		require.NoError(t, supervisor.TerminateChild(ctx, sup, pids[1]))
 		unknown(pids[1])
-		requireKids(t, sup, kid{"", pids[2]}, kid{"", pids[0]})
+		requireKids(t, sup, childSummary{"", pids[2]}, childSummary{"", pids[0]})
 
 		// After a restart only the new process is a child.
 		workers.Terminate(t, pids[0], workers.Abnormal)

@@ -264,7 +264,7 @@ func awaitCollection(t testing.TB, p weak.Pointer[load]) {
 	}, "collection")
 }
 
-// After a temporary child has ended, for whatever reason, its spec is gone, and it can be started again. The spec of a
+// After a temporary child has ended, for any reason, its spec is gone, and it can be started again. The spec of a
 // permanent or transient child stays, whether the child was restarted or is down.
 func TestOTP_do_not_save_child_specs_for_temporary_children(t *testing.T) {
 	for _, strategy := range []supervisor.Strategy{supervisor.OneForAll, supervisor.OneForOne, supervisor.RestForOne} {

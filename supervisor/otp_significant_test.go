@@ -99,7 +99,7 @@ func TestOTP_nonsignificant_transient(t *testing.T) {
 	}
 }
 
-// A significant temporary child that ends by itself, for whatever reason, ends its supervisor: under any_significant
+// A significant temporary child that ends by itself, for any reason, ends its supervisor: under any_significant
 // the first one, under all_significant the last. Termination by request does not count.
 func TestOTP_significant_temporary(t *testing.T) {
 	t.Run("terminate_child", func(t *testing.T) {

@@ -59,20 +59,20 @@ func startDynamic(t testing.TB, sup *actors.PID, n int, w workers.Worker) (pids 
 
 func temporary(spec *supervisor.ChildSpec) { spec.Restart = supervisor.Temporary }
 
-// kid is one child in OTP's which_children, without its type.
-type kid struct {
+// childSummary is one child in OTP's which_children, without its type.
+type childSummary struct {
 	id  string
 	pid *actors.PID
 }
 
 // requireKids checks the list of children, the youngest first.
-func requireKids(t testing.TB, sup *actors.PID, want ...kid) {
+func requireKids(t testing.TB, sup *actors.PID, want ...childSummary) {
 	t.Helper()
 	list, err := supervisor.WhichChildren(t.Context(), sup)
 	require.NoError(t, err)
-	var got []kid
+	var got []childSummary
 	for _, c := range list {
-		got = append(got, kid{c.ID, c.PID})
+		got = append(got, childSummary{c.ID, c.PID})
 	}
 	if !slices.Equal(want, got) {
 		require.Failf(t, "unexpected children", "%v, want %v", got, want)
@@ -127,7 +127,7 @@ func TestOTP_sup_start_ignore_child(t *testing.T) {
 		sup := parent.Supervisor(t, supervisor.Spec{})
 		require.Nil(t, startWorker(t, sup, "child1", workers.Worker{Outcome: workers.Ignore}))
 		second := startWorker(t, sup, "child2", workers.Worker{})
-		requireKids(t, sup, kid{"child2", second}, kid{"child1", nil})
+		requireKids(t, sup, childSummary{"child2", second}, childSummary{"child1", nil})
 		workers.RequireCounts(t, sup, 2, 1, 0, 2)
 	})
 }
@@ -139,7 +139,7 @@ func TestOTP_sup_start_ignore_temporary_child(t *testing.T) {
 			with(workers.Worker{Outcome: workers.Ignore}.Child("child1"), temporary),
 			with(workers.Worker{}.Child("child2", actors.WithName("child2")), temporary),
 		}})
-		requireKids(t, sup, kid{"child2", sys.Whereis("child2")})
+		requireKids(t, sup, childSummary{"child2", sys.Whereis("child2")})
 		workers.RequireCounts(t, sup, 1, 1, 0, 1)
 	})
 }
@@ -150,7 +150,7 @@ func TestOTP_sup_start_ignore_temporary_child_start_child(t *testing.T) {
 		sup := parent.Supervisor(t, supervisor.Spec{})
 		require.Nil(t, startWorker(t, sup, "child1", workers.Worker{Outcome: workers.Ignore}, temporary))
 		second := startWorker(t, sup, "child2", workers.Worker{}, temporary)
-		requireKids(t, sup, kid{"child2", second})
+		requireKids(t, sup, childSummary{"child2", second})
 		workers.RequireCounts(t, sup, 1, 1, 0, 1)
 	})
 }
@@ -172,7 +172,7 @@ func ignoreDynamic(t *testing.T, restart supervisor.Restart) {
 		require.Nil(t, startDynamic(t, sup, 1, workers.Worker{Outcome: workers.Ignore})[0])
 		requireKids(t, sup)
 		second := startDynamic(t, sup, 1, workers.Worker{})[0]
-		requireKids(t, sup, kid{"", second})
+		requireKids(t, sup, childSummary{"", second})
 		workers.RequireCounts(t, sup, 1, 1, 0, 1)
 		parent.Shutdown(t, sup)
 		require.Equal(t, actors.Shutdown, second.Reason())
@@ -217,13 +217,13 @@ func TestOTP_sup_start_restart_child_returns_error(t *testing.T) {
 			pid, err := supervisor.RestartChild(t.Context(), sup, "child1")
 			require.Nil(t, pid)
 			require.Equal(t, &supervisor.StartError{Supervisor: "sup", ID: "child1", Err: reason}, err)
-			requireKids(t, sup, kid{"child1", nil})
+			requireKids(t, sup, childSummary{"child1", nil})
 			workers.RequireCounts(t, sup, 1, 0, 0, 1)
 		}
 		require.True(t, sup.Alive())
 		again, err := supervisor.RestartChild(t.Context(), sup, "child1")
 		require.NoError(t, err)
-		requireKids(t, sup, kid{"child1", again})
+		requireKids(t, sup, childSummary{"child1", again})
 	})
 }
 

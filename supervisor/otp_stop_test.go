@@ -214,7 +214,7 @@ func TestOTP_sup_stop_race(t *testing.T) {
 						require.False(t, sup.Alive())
 					})
 					watch.Expect(t, append(reasons, actors.Shutdown)...)
-					synctest.Wait() // links are told of a death after monitors
+					synctest.Wait() // links are notified of a death after monitors
 					exits := parent.Exits(t)
 					require.Len(t, exits, 1)
 					require.Same(t, sup, exits[0].PID)
@@ -252,16 +252,16 @@ func requireExitsOnly(t *testing.T, events *actors.Subscription[supervisor.Event
 	t.Helper()
 	events.Close()
 	require.Zero(t, events.Dropped())
-	told := map[*actors.PID]error{}
+	reported := map[*actors.PID]error{}
 	for e := range events.C() {
 		require.Equal(t, supervisor.ChildExited, e.Kind)
-		_, again := told[e.PID]
+		_, again := reported[e.PID]
 		require.False(t, again, "%v has ended twice", e.PID)
-		told[e.PID] = e.Reason
+		reported[e.PID] = e.Reason
 	}
-	require.Len(t, told, len(pids))
+	require.Len(t, reported, len(pids))
 	for i, pid := range pids {
-		require.Equal(t, reasons[i], told[pid])
+		require.Equal(t, reasons[i], reported[pid])
 	}
 }
 

@@ -23,7 +23,7 @@ import (
 
 // subject is an actor under test, and what has happened to it. It runs the functions that it is sent, and notes all other messages.
 type subject struct {
-	*household
+	*actorTree
 	pid *actor.PID
 }
 
@@ -369,9 +369,9 @@ var stopping = actor.NewOneForOneStrategy(1, time.Second, func(any) actor.Direct
 
 // tell plays a row's story, and returns the recorded events. Dead letters come last, because their order relative to a restart is open.
 func (row sameRow) tell(t *testing.T, spawn func(s *subject, props *actor.Props) *actor.PID) (happened string) {
-	inHousehold(t, func(_ *testing.T, f *household) {
-		s, dead := &subject{household: f}, new(household)
-		f.EventStream.Subscribe(func(event any) {
+	inHousehold(t, func(_ *testing.T, at *actorTree) {
+		s, dead := &subject{actorTree: at}, new(actorTree)
+		at.EventStream.Subscribe(func(event any) {
 			if letter, ok := event.(*actor.DeadLetterEvent); ok {
 				dead.note("dead letter " + describe(letter.Message))
 			}
@@ -381,9 +381,9 @@ func (row sameRow) tell(t *testing.T, spawn func(s *subject, props *actor.Props)
 			props.Configure(row.options(s))
 		}
 		s.pid = spawn(s, props)
-		f.noted()
+		at.takeNotes()
 		row.story(s)
-		happened = strings.Join(append(f.noted(), dead.noted()...), ", ")
+		happened = strings.Join(append(at.takeNotes(), dead.takeNotes()...), ", ")
 	})
 	return happened
 }
@@ -422,40 +422,40 @@ func TestEveryMethodOfTheContextIsCompared(t *testing.T) {
 }
 
 func TestACallThatTimesOutLeavesNothingInTheRegistry(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil)}})
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", nil)}})
 		senders := make(chan *actor.PID, 1)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		_, err := f.sys.Whereis("a").Call(ctx, func(c actor.Context) { senders <- c.Sender() })
+		_, err := at.sys.Whereis("a").Call(ctx, func(c actor.Context) { senders <- c.Sender() })
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		_, registered := f.ProcessRegistry.Get(<-senders)
+		_, registered := at.ProcessRegistry.Get(<-senders)
 		assert.False(t, registered)
 	})
 }
 
 func TestWatchersOfAnActorThatCrashesWhileItStopsAreTold(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", on[*actor.Stopping](panics))}})
-		self, err := actors.Call[*actor.PID](t.Context(), f.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", on[*actor.Stopping](panics))}})
+		self, err := actors.Call[*actor.PID](t.Context(), at.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })
 		require.NoError(t, err)
-		require.NoError(t, f.Root.StopFuture(self).Wait())
-		require.ErrorIs(t, actors.ExitReason(f.ActorSystem, self), errActor)
-		assert.Equal(t, []string{"start a", "stop a", "start a"}, f.noted())
+		require.NoError(t, at.Root.StopFuture(self).Wait())
+		require.ErrorIs(t, actors.ExitReason(at.ActorSystem, self), errActor)
+		assert.Equal(t, []string{"start a", "stop a", "start a"}, at.takeNotes())
 	})
 }
 
 func TestAnActorThatCrashesWhileItStopsDoesNotTellFormerWatchers(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", on[*actor.Stopping](panics))}})
-		self, err := actors.Call[*actor.PID](t.Context(), f.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", on[*actor.Stopping](panics))}})
+		self, err := actors.Call[*actor.PID](t.Context(), at.sys.Whereis("a"), func(c actor.Context) { c.Respond(c.Self()) })
 		require.NoError(t, err)
-		f.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
+		at.Root.Spawn(actor.PropsFromFunc(func(c actor.Context) {
 			on[*actor.Started](func(actor.Context) { c.Watch(self); c.Unwatch(self) })(c)
-			on[*actor.Terminated](func(actor.Context) { f.note("watcher told") })(c)
+			on[*actor.Terminated](func(actor.Context) { at.note("watcher told") })(c)
 		}))
 		synctest.Wait()
-		f.Root.Stop(self)
-		assert.Equal(t, []string{"start a", "stop a", "start a"}, f.noted())
+		at.Root.Stop(self)
+		assert.Equal(t, []string{"start a", "stop a", "start a"}, at.takeNotes())
 	})
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// household has actors of Proto.Actor as children, and notes when they start and stop.
-type household struct {
+// actorTree has actors of Proto.Actor as children, and notes when they start and stop.
+type actorTree struct {
 	*actor.ActorSystem
 	t   *testing.T
 	sys *actors.System
@@ -29,31 +29,31 @@ type household struct {
 	notes []string
 }
 
-func inHousehold(t *testing.T, test func(t *testing.T, f *household)) {
+func inHousehold(t *testing.T, test func(t *testing.T, at *actorTree)) {
 	synctest.Test(t, func(t *testing.T) {
 		system := actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return slog.New(slog.DiscardHandler) }))
 		t.Cleanup(func() { actortest.Elapse(2 * time.Second) }) // the throttle for dead letters has a goroutine
-		test(t, &household{ActorSystem: system, t: t, sys: actortest.NewSystem(t, actors.Options{ActorSystem: system})})
+		test(t, &actorTree{ActorSystem: system, t: t, sys: actortest.NewSystem(t, actors.Options{ActorSystem: system})})
 	})
 }
 
-func (f *household) note(text string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.notes = append(f.notes, text)
+func (at *actorTree) note(text string) {
+	at.mu.Lock()
+	defer at.mu.Unlock()
+	at.notes = append(at.notes, text)
 }
 
-func (f *household) noted() (notes []string) {
+func (at *actorTree) takeNotes() (notes []string) {
 	actortest.Elapse(time.Second)
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	notes, f.notes = f.notes, nil
+	at.mu.Lock()
+	defer at.mu.Unlock()
+	notes, at.notes = at.notes, nil
 	return notes
 }
 
 // child takes a moment to start and to stop, which only a supervisor that waits keeps in order. It runs the functions that it is sent, and
 // answers strings. before sees each message first.
-func (f *household) child(name string, before func(actor.Context), opts ...actor.PropsOption) supervisor.ChildSpec {
+func (at *actorTree) child(name string, before func(actor.Context), opts ...actor.PropsOption) supervisor.ChildSpec {
 	return supervisor.Actor(name, actor.PropsFromFunc(func(c actor.Context) {
 		if before != nil {
 			before(c)
@@ -61,10 +61,10 @@ func (f *household) child(name string, before func(actor.Context), opts ...actor
 		switch msg := c.Message().(type) {
 		case *actor.Started:
 			<-time.After(time.Duration('z'-name[0]) * time.Millisecond)
-			f.note("start " + name)
+			at.note("start " + name)
 		case *actor.Stopped:
 			<-time.After(time.Duration(name[0]) * time.Millisecond)
-			f.note("stop " + name)
+			at.note("stop " + name)
 		case func(actor.Context):
 			msg(c)
 		case string:
@@ -73,13 +73,15 @@ func (f *household) child(name string, before func(actor.Context), opts ...actor
 	}, opts...), actors.WithName(name))
 }
 
-func (f *household) start(spec supervisor.Spec) *actors.PID {
-	sup, err := f.sys.Start(f.t.Context(), supervisor.New(spec))
-	require.NoError(f.t, err)
+func (at *actorTree) start(spec supervisor.Spec) *actors.PID {
+	sup, err := at.sys.Start(at.t.Context(), supervisor.New(spec))
+	require.NoError(at.t, err)
 	return sup
 }
 
-func (f *household) tell(name string, do func(actor.Context)) { f.Root.Send(f.NewLocalPID(name), do) }
+func (at *actorTree) tell(name string, do func(actor.Context)) {
+	at.Root.Send(at.NewLocalPID(name), do)
+}
 
 var errActor = errors.New("the actor has broken")
 
@@ -105,35 +107,35 @@ func panicsAt[M any]() actor.PropsOption {
 }
 
 func TestActorsStartAndStopInOrderUnderRestForOne(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		f.EventStream.Subscribe(func(event any) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		at.EventStream.Subscribe(func(event any) {
 			if e, ok := event.(supervisor.Event); ok && e.Kind == supervisor.ChildRestarting && e.ID == "b" {
 				assert.ErrorIs(t, e.Reason, errActor)
-				f.note("event")
+				at.note("event")
 			}
 		})
-		sup := f.start(supervisor.Spec{Strategy: supervisor.RestForOne, Children: []supervisor.ChildSpec{
-			f.child("a", nil), f.child("b", nil), f.child("c", nil), f.child("d", nil),
+		sup := at.start(supervisor.Spec{Strategy: supervisor.RestForOne, Children: []supervisor.ChildSpec{
+			at.child("a", nil), at.child("b", nil), at.child("c", nil), at.child("d", nil),
 		}})
-		assert.Equal(t, []string{"start a", "start b", "start c", "start d"}, f.noted())
-		f.tell("b", panics)
-		assert.Equal(t, []string{"stop b", "event", "stop d", "stop c", "start b", "start c", "start d"}, f.noted())
-		answer, err := f.Root.RequestFuture(f.NewLocalPID("b"), "hello", time.Hour).Result()
+		assert.Equal(t, []string{"start a", "start b", "start c", "start d"}, at.takeNotes())
+		at.tell("b", panics)
+		assert.Equal(t, []string{"stop b", "event", "stop d", "stop c", "start b", "start c", "start d"}, at.takeNotes())
+		answer, err := at.Root.RequestFuture(at.NewLocalPID("b"), "hello", time.Hour).Result()
 		require.NoError(t, err)
 		assert.Equal(t, "b says hello", answer)
-		f.tell("a", func(actor.Context) { f.note("last message") })
+		at.tell("a", func(actor.Context) { at.note("last message") })
 		require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
-		assert.Equal(t, []string{"last message", "stop d", "stop c", "stop b", "stop a"}, f.noted())
+		assert.Equal(t, []string{"last message", "stop d", "stop c", "stop b", "stop a"}, at.takeNotes())
 	})
 }
 
 func TestTheRestartLimitOfActorsEscalates(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		sup := f.start(supervisor.Spec{Intensity: 2, Period: time.Minute, Children: []supervisor.ChildSpec{f.child("a", nil)}})
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		sup := at.start(supervisor.Spec{Intensity: 2, Period: time.Minute, Children: []supervisor.ChildSpec{at.child("a", nil)}})
 		for range 3 {
 			require.True(t, sup.Alive())
-			f.tell("a", panics)
-			f.noted()
+			at.tell("a", panics)
+			at.takeNotes()
 		}
 		require.ErrorAs(t, sup.Reason(), new(*supervisor.GaveUpError))
 		var panicked *actors.PanicError
@@ -144,20 +146,20 @@ func TestTheRestartLimitOfActorsEscalates(t *testing.T) {
 }
 
 func TestAnActorThatDoesNotStopIsKilledAfterItsTimeout(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
 		stuck := make(chan struct{})
-		child := f.child("b", on[*actor.Stopping](func(actor.Context) { <-stuck }))
+		child := at.child("b", on[*actor.Stopping](func(actor.Context) { <-stuck }))
 		child.Shutdown = supervisor.After(time.Minute)
-		sup := f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil), child}})
-		pid, began := f.sys.Whereis("b"), time.Now()
+		sup := at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", nil), child}})
+		pid, began := at.sys.Whereis("b"), time.Now()
 		require.NoError(t, sup.Stop(t.Context(), actors.Shutdown))
 		assert.Equal(t, time.Minute, time.Since(began).Truncate(time.Second))
 		assert.Equal(t, actors.Killed, pid.Reason())
-		assert.Equal(t, []string{"start a", "start b", "stop a"}, f.noted())
-		assert.Equal(t, 1, f.sys.Lingering())
+		assert.Equal(t, []string{"start a", "start b", "stop a"}, at.takeNotes())
+		assert.Equal(t, 1, at.sys.Lingering())
 		close(stuck)
-		f.noted()
-		assert.Zero(t, f.sys.Lingering())
+		at.takeNotes()
+		assert.Zero(t, at.sys.Lingering())
 	})
 }
 
@@ -187,48 +189,48 @@ func TestEveryEndOfAnActorIsAnExitReason(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inHousehold(t, func(t *testing.T, f *household) {
-				f.Root.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc { return next }) // it would drop a guardian
-				child := f.child("a", test.before, test.opts...)
+			inHousehold(t, func(t *testing.T, at *actorTree) {
+				at.Root.WithSpawnMiddleware(func(next actor.SpawnFunc) actor.SpawnFunc { return next }) // it would drop a guardian
+				child := at.child("a", test.before, test.opts...)
 				child.Restart = supervisor.Temporary
-				f.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
-				pid := f.sys.Whereis("a")
+				at.start(supervisor.Spec{Children: []supervisor.ChildSpec{child}})
+				pid := at.sys.Whereis("a")
 				_, err := pid.Call(t.Context(), test.do) // it is never answered
 				require.ErrorIs(t, err, test.want)
 				require.ErrorIs(t, pid.Reason(), test.want)
-				f.noted()
-				assert.Zero(t, f.sys.Lingering())
+				at.takeNotes()
+				assert.Zero(t, at.sys.Lingering())
 			})
 		})
 	}
 }
 
 func TestAnActorThatPanicsInStartedFailsTheStart(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		_, err := f.sys.Start(t.Context(), supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil), f.child("b", on[*actor.Started](panics))}}))
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		_, err := at.sys.Start(t.Context(), supervisor.New(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", nil), at.child("b", on[*actor.Started](panics))}}))
 		require.ErrorAs(t, err, new(*supervisor.StartError))
 		require.ErrorIs(t, err, errActor)
-		assert.Equal(t, []string{"start a", "stop b", "stop a"}, f.noted())
+		assert.Equal(t, []string{"start a", "stop b", "stop a"}, at.takeNotes())
 	})
 }
 
 func TestStopOvertakesTheMailboxOfASupervisedActor(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil)}})
-		f.tell("a", func(actor.Context) { <-time.After(time.Millisecond) })
-		f.tell("a", func(actor.Context) { f.note("overtaken") })
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", nil)}})
+		at.tell("a", func(actor.Context) { <-time.After(time.Millisecond) })
+		at.tell("a", func(actor.Context) { at.note("overtaken") })
 		synctest.Wait()
-		require.NoError(t, f.Root.StopFuture(f.NewLocalPID("a")).Wait())
-		assert.Equal(t, []string{"start a", "stop a", "start a"}, f.noted())
+		require.NoError(t, at.Root.StopFuture(at.NewLocalPID("a")).Wait())
+		assert.Equal(t, []string{"start a", "stop a", "start a"}, at.takeNotes())
 	})
 }
 
 func TestRequestsToAnActorThatCrashesGetTheReason(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
-		f.start(supervisor.Spec{Children: []supervisor.ChildSpec{f.child("a", nil)}})
+	inHousehold(t, func(t *testing.T, at *actorTree) {
+		at.start(supervisor.Spec{Children: []supervisor.ChildSpec{at.child("a", nil)}})
 		var futures []interface{ Result() (any, error) } // actor.Future is a struct or an interface, depending on the version
 		for _, msg := range []any{"first", func(actor.Context) { <-time.After(time.Millisecond); panic(errActor) }, "queued"} {
-			futures = append(futures, f.Root.RequestFuture(f.NewLocalPID("a"), msg, time.Hour))
+			futures = append(futures, at.Root.RequestFuture(at.NewLocalPID("a"), msg, time.Hour))
 		}
 		for i, future := range futures {
 			answer, err := future.Result()
@@ -239,17 +241,17 @@ func TestRequestsToAnActorThatCrashesGetTheReason(t *testing.T) {
 				assert.Equal(t, "a says first", answer)
 			}
 		}
-		f.noted()
-		_, err := f.sys.Whereis("a").Call(t.Context(), func(c actor.Context) { c.Forward(f.NewLocalPID("nobody")) })
+		at.takeNotes()
+		_, err := at.sys.Whereis("a").Call(t.Context(), func(c actor.Context) { c.Forward(at.NewLocalPID("nobody")) })
 		require.ErrorIs(t, err, actor.ErrDeadLetter)
 	})
 }
 
 func TestAnActorThatEndsAtOnceHasStarted(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
 		job := actor.PropsFromFunc(on[*actor.Started](func(c actor.Context) { c.Stop(c.Self()) }))
 		for range 500 {
-			pid, err := f.sys.Start(t.Context(), actors.FromProps(job))
+			pid, err := at.sys.Start(t.Context(), actors.FromProps(job))
 			require.NoError(t, err)
 			<-pid.Done()
 			require.Equal(t, actors.Normal, pid.Reason())
@@ -258,10 +260,10 @@ func TestAnActorThatEndsAtOnceHasStarted(t *testing.T) {
 }
 
 func TestARouterCanBeAChild(t *testing.T) {
-	inHousehold(t, func(t *testing.T, f *household) {
+	inHousehold(t, func(t *testing.T, at *actorTree) {
 		pool := router.NewRoundRobinPool(2, actor.WithFunc(on[string](func(c actor.Context) { c.Respond(c.Self().Id) })))
-		sup := f.start(supervisor.Spec{Children: []supervisor.ChildSpec{supervisor.Actor("pool", pool, actors.WithName("pool"))}})
-		pid, routees := f.sys.Whereis("pool"), map[string]bool{}
+		sup := at.start(supervisor.Spec{Children: []supervisor.ChildSpec{supervisor.Actor("pool", pool, actors.WithName("pool"))}})
+		pid, routees := at.sys.Whereis("pool"), map[string]bool{}
 		for range 4 {
 			id, err := actors.Call[string](t.Context(), pid, "who")
 			require.NoError(t, err)

@@ -23,7 +23,7 @@ const (
 	// RestForOne is like OneForAll, but restarts only the child that died and the children started after it.
 	RestForOne
 	// SimpleOneForOne is OneForOne for any number of similar children, started from a template by StartChildWith. Spec.Children must contain only the
-	// template. Children are identified by their process, not by an ID. A child that ends and is not restarted is forgotten, whatever its restart
+	// template. Children are identified by their process, not by an ID. A child that ends and is not restarted is forgotten, regardless of its restart
 	// type. On shutdown, all children are stopped in parallel.
 	SimpleOneForOne
 )
@@ -267,7 +267,7 @@ func name[T ~uint8](v T, names ...string) string {
 	return fmt.Sprintf("unknown(%d)", v)
 }
 
-// SpecError says what is wrong with a Spec or ChildSpec.
+// SpecError describes any problem with a Spec or ChildSpec.
 type SpecError struct {
 	// Supervisor is Spec.Name. Child is the child's ID, or empty if the error is in the supervisor's own fields.
 	Supervisor, Child string

@@ -18,7 +18,7 @@ type supervisor struct {
 	m         *machine
 	next      event // the next event for the machine; a field, to keep it off the goroutine's small stack
 	since     time.Time
-	lingering lingering
+	lingering lingeringSet
 	// booting is true during Init, when no messages are handled, so the supervisor must block to see a child die.
 	booting bool
 	waiting map[*actors.PID]wait
@@ -124,9 +124,9 @@ func (s *supervisor) HandleInfo(c *actors.Context, msg any) error {
 		if msg.PID.Alive() {
 			return nil // a signal from a living process; only the parent's counts
 		}
-		return s.died(c, evExit, msg.PID)
+		return s.handleDeath(c, evExit, msg.PID)
 	case actors.Down:
-		return s.died(c, evDown, msg.PID)
+		return s.handleDeath(c, evDown, msg.PID)
 	case stopTimeout:
 		s.next.pid = msg.pid
 		return s.feed(c, evTimeout)
@@ -139,8 +139,8 @@ func (s *supervisor) HandleInfo(c *actors.Context, msg any) error {
 	return s.Base.HandleInfo(c, msg) // logs the unexpected message
 }
 
-func (s *supervisor) died(c *actors.Context, heard eventKind, pid *actors.PID) error {
-	s.bury(c, pid)
+func (s *supervisor) handleDeath(c *actors.Context, heard eventKind, pid *actors.PID) error {
+	s.releaseChild(c, pid)
 	s.next.pid, s.next.err = pid, pid.Reason()
 	return s.feed(c, heard)
 }
@@ -249,7 +249,7 @@ var (
 	errSamePID = errors.New("start function returned the process of another child")
 )
 
-// stop tells a child to end. It uses a monitor to hear of the end, because a child can remove its link.
+// stop tells a child to end. It uses a monitor to learn of the end, because a child can remove its link.
 func (s *supervisor) stop(c *actors.Context, pid *actors.PID, how Shutdown) {
 	w := wait{ref: c.Monitor(pid)}
 	if how > 0 {
@@ -263,8 +263,8 @@ func (s *supervisor) stop(c *actors.Context, pid *actors.PID, how Shutdown) {
 	}
 }
 
-// bury releases the resources of a dead child, and records it if it lingers.
-func (s *supervisor) bury(c *actors.Context, pid *actors.PID) {
+// releaseChild releases the resources of a dead child, and records it if it lingers.
+func (s *supervisor) releaseChild(c *actors.Context, pid *actors.PID) {
 	if w, ok := s.waiting[pid]; ok {
 		c.Demonitor(w.ref)
 		w.timer.Stop()
@@ -363,8 +363,8 @@ func (s *supervisor) log(e *Event, level slog.Level, msg string) {
 	s.spec.Log.LogAttrs(context.Background(), level, msg, attrs...) //nolint:sloglint // one of the fixed names above
 }
 
-// lingering are dead children that still have a callback or goroutine running. They are kept only to be listed.
-type lingering struct {
+// lingeringSet are dead children that still have a callback or goroutine running. They are kept only to be listed.
+type lingeringSet struct {
 	all   []deadChild
 	limit int // length at which to drop those that have finished
 }
@@ -374,27 +374,27 @@ type deadChild struct {
 	child *child
 }
 
-// add records a dead process if it lingers. The supervisor may hear of one death twice.
-func (g *lingering) add(pid *actors.PID, of *child) {
-	if pid.Lingering() == 0 || slices.ContainsFunc(g.all, func(x deadChild) bool { return x.pid == pid }) {
+// add records a dead process if it lingers. The supervisor may learn of one death twice.
+func (s *lingeringSet) add(pid *actors.PID, of *child) {
+	if pid.Lingering() == 0 || slices.ContainsFunc(s.all, func(x deadChild) bool { return x.pid == pid }) {
 		return
 	}
-	if len(g.all) >= g.limit {
-		g.total()
-		g.limit = 2*len(g.all) + 8
+	if len(s.all) >= s.limit {
+		s.total()
+		s.limit = 2*len(s.all) + 8
 	}
-	g.all = append(g.all, deadChild{pid, of})
+	s.all = append(s.all, deadChild{pid, of})
 }
 
 // total forgets the processes that have finished, and counts the rest.
-func (g *lingering) total() int {
-	g.all = slices.DeleteFunc(g.all, func(x deadChild) bool { return x.pid.Lingering() == 0 })
-	return len(g.all)
+func (s *lingeringSet) total() int {
+	s.all = slices.DeleteFunc(s.all, func(x deadChild) bool { return x.pid.Lingering() == 0 })
+	return len(s.all)
 }
 
 // of counts the lingering processes of one child.
-func (g *lingering) of(c *child) (n int) {
-	for _, x := range g.all {
+func (s *lingeringSet) of(c *child) (n int) {
+	for _, x := range s.all {
 		if x.child == c && x.pid.Lingering() > 0 {
 			n++
 		}

@@ -61,7 +61,7 @@ func TestAChildIsListedWhileItStops(t *testing.T) {
 	require.NoError(t, <-stopped)
 }
 
-// If a start function does not link the child, the supervisor does, because it must hear of every death.
+// If a start function does not link the child, the supervisor does, because it must learn of every death.
 func TestChildThatWasNotLinked(t *testing.T) {
 	sys := newSystem(t)
 	sup := start(t, sys, supervisor.Spec{Children: []supervisor.ChildSpec{{

@@ -78,39 +78,39 @@ func Tree(ctx context.Context, sup *actors.PID) (Node, error) {
 	}
 	root := Node{ChildInfo: ChildInfo{ID: l.name, PID: sup, Type: TypeSupervisor, State: alive.String(), Since: l.since}}
 	root.describe()
-	a := asking{left: make(map[*Node]bool)}
-	a.enter(&root, l)
+	q := treeQuery{left: make(map[*Node]bool)}
+	q.enter(&root, l)
 	for {
-		o, err := a.requests.Receive(ctx)
+		o, err := q.requests.Receive(ctx)
 		if err != nil { // all have answered, or ctx has ended
-			for n := range a.left {
+			for n := range q.left {
 				n.Err = err
 			}
 			return root, nil
 		}
-		a.hear(o.Label.(*Node), o.Value, o.Err)
+		q.hear(o.Label.(*Node), o.Value, o.Err)
 	}
 }
 
-// asking holds the outstanding requests of [Tree], which queries each supervisor as soon as it finds it.
-type asking struct {
+// treeQuery holds the outstanding requests of [Tree], which queries each supervisor as soon as it finds it.
+type treeQuery struct {
 	requests actors.Collection
 	left     map[*Node]bool
 }
 
 // enter stores a supervisor's answer and asks the supervisors among its children.
-func (a *asking) enter(n *Node, l listing) {
+func (q *treeQuery) enter(n *Node, l listing) {
 	n.fill(l)
 	for i := range n.Children {
 		c := &n.Children[i]
-		if c.Type == TypeSupervisor && c.PID != nil && a.requests.Add(c.PID.SendRequest(listRequest{}), c) == nil {
-			a.left[c] = true
+		if c.Type == TypeSupervisor && c.PID != nil && q.requests.Add(c.PID.SendRequest(listRequest{}), c) == nil {
+			q.left[c] = true
 		}
 	}
 }
 
-func (a *asking) hear(n *Node, v any, err error) {
-	delete(a.left, n)
+func (q *treeQuery) hear(n *Node, v any, err error) {
+	delete(q.left, n)
 	l, ok := v.(listing)
 	switch {
 	case err != nil:
@@ -118,7 +118,7 @@ func (a *asking) hear(n *Node, v any, err error) {
 	case !ok:
 		n.Err = &actors.ReplyTypeError{PID: n.PID, Reply: v}
 	default:
-		a.enter(n, l)
+		q.enter(n, l)
 	}
 }
 

@@ -157,7 +157,7 @@ func TestTreeRequestedFromInsideTheTree(t *testing.T) {
 	})
 }
 
-// A dead child that still runs is counted once, though the supervisor hears of its death twice: when it dies before its
+// A dead child that still runs is counted once, though the supervisor learns of its death twice: when it dies before its
 // turn to stop, and again at its turn.
 func TestLingeringIsCountedOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

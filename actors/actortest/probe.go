@@ -88,7 +88,7 @@ func equal(a, b any) bool {
 // Do runs f in a Probe's process and returns when f has returned.
 func Do(t testing.TB, pid *actors.PID, f Func) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if _, err := pid.Call(ctx, f); err != nil {
 		t.Fatalf("function in %v: %v", pid, err)
@@ -107,8 +107,8 @@ func AwaitDeath(t testing.TB, pid *actors.PID) {
 	t.Helper()
 	select {
 	case <-pid.Done():
-	case <-time.After(patience):
-		t.Fatalf("%v is still alive after %v", pid, patience)
+	case <-time.After(testTimeout):
+		t.Fatalf("%v is still alive after %v", pid, testTimeout)
 	}
 }
 

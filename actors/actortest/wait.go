@@ -10,19 +10,19 @@ import (
 	"github.com/shearpin/shearpin/actors"
 )
 
-// patience is how long a test waits before it fails. It is far longer than anything takes, so that a busy machine does
+// testTimeout is how long a test waits before it fails. It is far longer than anything takes, so that a busy machine does
 // not fail a correct test.
-const patience = 20 * time.Second
+const testTimeout = 20 * time.Second
 
 // Eventually returns when cond is true, and fails the test if that takes more than 20 s. It polls cond in the calling
 // goroutine.
 func Eventually(t testing.TB, cond func() bool, what ...any) {
 	t.Helper()
-	end := time.Now().Add(patience)
+	end := time.Now().Add(testTimeout)
 	pause := time.Microsecond
 	for !cond() {
 		if time.Now().After(end) {
-			t.Fatalf("condition not reached within %v: %v", patience, what)
+			t.Fatalf("condition not reached within %v: %v", testTimeout, what)
 		}
 		<-time.After(pause)
 		pause = min(2*pause, 5*time.Millisecond)
@@ -34,7 +34,7 @@ func NewSystem(t testing.TB, o actors.Options) *actors.System {
 	t.Helper()
 	sys := actors.NewSystem(o)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if err := sys.Close(ctx); err != nil {
 			t.Error(err)

@@ -139,7 +139,7 @@ func (c *Client) fail(cause error) {
 	Abort(c.conn)
 }
 
-// Do sends a request and returns its answer, whatever the status. It sets the opaque. Use it only for commands with
+// Do sends a request and returns its answer, regardless of the status. It sets the opaque. Use it only for commands with
 // exactly one answer.
 func (c *Client) Do(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 	answers, err := c.DoAll(ctx, []mcbp.Packet{*p})
@@ -149,7 +149,7 @@ func (c *Client) Do(ctx context.Context, p *mcbp.Packet) (mcbp.Frame, error) {
 	return answers[0], nil
 }
 
-// DoAll pipelines requests that all have the same opcode, and returns their answers in the same order, whatever the statuses. It sets the opaques.
+// DoAll pipelines requests that all have the same opcode, and returns their answers in the same order, regardless of the statuses. It sets the opaques.
 // For many small requests, this is much cheaper than calling [Client.Do] for each. After an error, any of the requests may or may not have been
 // executed. The error is [ErrBacklog] if the answers exceed 64 MiB in total. Use DoAll only for commands with exactly one answer.
 func (c *Client) DoAll(ctx context.Context, requests []mcbp.Packet) ([]mcbp.Frame, error) {
@@ -300,7 +300,7 @@ func (c *Client) read() error {
 // furtherStats takes the entries that follow an answer to a STAT and have already arrived, and returns their frames in one piece. A group may have
 // thousands of entries, and passing each on by itself costs more than parsing it.
 func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
-	if first.Opcode() != mcbp.OpStat || last(first) {
+	if first.Opcode() != mcbp.OpStat || isLastStat(first) {
 		return nil
 	}
 	arrived, _ := in.Peek(in.Buffered()) // neither this nor Discard can fail within the buffer
@@ -308,7 +308,7 @@ func furtherStats(in *bufio.Reader, first mcbp.Frame) []byte {
 	for {
 		f := mcbp.Frame(arrived[end:])
 		n, err := mcbp.FrameLen(f, maxAnswerBody)
-		if err != nil || n > len(f) || !f.IsResponse() || f.Opcode() != mcbp.OpStat || f.Opaque() != first.Opaque() || last(f) {
+		if err != nil || n > len(f) || !f.IsResponse() || f.Opcode() != mcbp.OpStat || f.Opaque() != first.Opaque() || isLastStat(f) {
 			break
 		}
 		end += n
@@ -335,7 +335,7 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	case call.op != f.Opcode():
 		return &ProtocolError{Answer: f.String(), Why: fmt.Sprintf("answer to %v", call.op)}
 	}
-	if !call.multi || last(f) {
+	if !call.multi || isLastStat(f) {
 		delete(c.calls, f.Opaque())
 		call.open--
 		if call.abandoned && call.open == 0 {
@@ -363,8 +363,8 @@ func (c *Client) answer(f mcbp.Frame, further []byte) error {
 	return nil
 }
 
-// last reports whether f is the last answer to a STAT: one with an empty key, or an error, which can only be the first.
-func last(f mcbp.Frame) bool {
+// isLastStat reports whether f is the last answer to a STAT: one with an empty key, or an error, which can only be the first.
+func isLastStat(f mcbp.Frame) bool {
 	return f.KeyLen() == 0 || f.Status() != mcbp.StatusSuccess
 }
 

@@ -20,14 +20,14 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// held holds requests back until the test answers them.
-type held struct {
+// heldRequests holds requests back until the test answers them.
+type heldRequests struct {
 	server   *server
 	requests chan mcbp.Frame
 }
 
-func hold(s *server, ops ...mcbp.Opcode) *held {
-	h := &held{server: s, requests: make(chan mcbp.Frame, 10_000)}
+func hold(s *server, ops ...mcbp.Opcode) *heldRequests {
+	h := &heldRequests{server: s, requests: make(chan mcbp.Frame, 10_000)}
 	for _, op := range ops {
 		s.on(op, func(_ net.Conn, request mcbp.Frame) [][]byte {
 			h.requests <- request
@@ -38,14 +38,14 @@ func hold(s *server, ops ...mcbp.Opcode) *held {
 }
 
 // conn is the node's end of the first connection.
-func (h *held) conn() net.Conn { return h.server.all()[0] }
+func (h *heldRequests) conn() net.Conn { return h.server.all()[0] }
 
-func (h *held) answer(t *testing.T, request mcbp.Frame, p mcbp.Packet) {
+func (h *heldRequests) answer(t *testing.T, request mcbp.Frame, p mcbp.Packet) {
 	t.Helper()
 	h.write(t, answer(request, p)[0])
 }
 
-func (h *held) write(t *testing.T, b []byte) {
+func (h *heldRequests) write(t *testing.T, b []byte) {
 	t.Helper()
 	_, err := h.conn().Write(b)
 	require.NoError(t, err)
@@ -282,7 +282,7 @@ func TestLargestDocumentsFit(t *testing.T) {
 func TestCallOnACancelledContextSendsNothing(t *testing.T) {
 	s := newServer(t)
 	c := s.connect()
-	before := len(s.seen())
+	before := len(s.receivedRequests())
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err := c.Do(ctx, noop())
@@ -290,7 +290,7 @@ func TestCallOnACancelledContextSendsNothing(t *testing.T) {
 	s.on(mcbp.OpNoop, value(nil))
 	_, err = c.Do(t.Context(), noop())
 	require.NoError(t, err)
-	assert.Len(t, s.seen(), before+1)
+	assert.Len(t, s.receivedRequests(), before+1)
 }
 
 // A node that stops reading: calls end with their contexts, even those that could not be queued, and the connection
@@ -449,7 +449,7 @@ func TestStatusErrorIncludesTheResponseOfTheNode(t *testing.T) {
 	c := s.connect()
 	for _, tc := range []struct {
 		status mcbp.Status
-		said   string
+		output string
 		want   string
 		config []byte
 	}{
@@ -460,7 +460,7 @@ func TestStatusErrorIncludesTheResponseOfTheNode(t *testing.T) {
 		{mcbp.StatusNotMyVBucket, `{"rev":1}`, "SET_VBUCKET vb 5: not my vbucket (0x07)", []byte(`{"rev":1}`)},
 	} {
 		s.on(mcbp.OpSetVBucket, func(_ net.Conn, request mcbp.Frame) [][]byte {
-			return answer(request, mcbp.Packet{Status: tc.status, Value: []byte(tc.said)})
+			return answer(request, mcbp.Packet{Status: tc.status, Value: []byte(tc.output)})
 		})
 		err := c.SetVBucket(t.Context(), 5, mcbp.VBucketDead, nil)
 		var failed *kv.StatusError

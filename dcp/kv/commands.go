@@ -109,13 +109,13 @@ func (c *Client) BucketDetails(ctx context.Context, name string) (details Bucket
 
 // bucketDetails reads the one entry of a stat group.
 func (c *Client) bucketDetails(ctx context.Context, group string, into any) error {
-	told := false
+	reported := false
 	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group)}
 	err := c.stats(ctx, p, func(_, value string) error {
-		told = true
+		reported = true
 		return json.Unmarshal([]byte(value), into)
 	})
-	if err == nil && !told {
+	if err == nil && !reported {
 		err = missingStat(group, nil, "anything")
 	}
 	return err
@@ -135,9 +135,9 @@ type Warmup struct {
 // Warmup returns the warm-up progress of the selected bucket. A bucket that stores nothing on disk is always complete.
 func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	var w Warmup
-	told, counts := map[string]bool{}, map[string]uint64{}
+	reported, counts := map[string]bool{}, map[string]uint64{}
 	err := c.Stats(ctx, "warmup", func(key, value string) {
-		told[key] = true
+		reported[key] = true
 		switch key {
 		case "ep_warmup_oom", "ep_warmup_key_count", "ep_warmup_estimated_key_count":
 			counts[key], _ = strconv.ParseUint(value, 10, 64) // the estimate may be "unknown"
@@ -162,7 +162,7 @@ func (c *Client) Warmup(ctx context.Context) (Warmup, error) {
 	if err != nil {
 		return w, err
 	}
-	return w, missingStat("warmup", told, "ep_warmup_thread")
+	return w, missingStat("warmup", reported, "ep_warmup_thread")
 }
 
 // SetQuota changes the memory quota of the selected bucket, in bytes. The change lasts until the bucket is created again. Engines free memory before
@@ -201,7 +201,7 @@ func (c *Client) EnableTraffic(ctx context.Context) error {
 }
 
 // DisableTraffic makes the selected bucket refuse to store values, with mcbp.StatusTemporaryFailure, until traffic is enabled again. Durable writes that
-// were accepted before still commit, and replication goes on. Clients can still read, touch and delete, and documents still expire.
+// were accepted before still commit, and replication continues. Clients can still read, touch and delete, and documents still expire.
 func (c *Client) DisableTraffic(ctx context.Context) error {
 	_, err := c.request(ctx, &mcbp.Packet{Opcode: mcbp.OpDisableTraffic})
 	return err

@@ -323,13 +323,13 @@ func TestAPartialSnapshotIsCompleteOnlyUpToThePreviousOne(t *testing.T) {
 		"nor does it have more than has arrived": {"0", []string{"200", "80", "90", "10", "90"}, 80},
 	} {
 		t.Run(name, func(t *testing.T) {
-			var told []string
+			var reported []string
 			for i, key := range []string{"high_seqno", "abs_high_seqno", "last_persisted_seqno", "last_persisted_snap_start", "last_persisted_snap_end"} {
-				told = append(told, "vb_5:"+key, test.seqnos[i])
+				reported = append(reported, "vb_5:"+key, test.seqnos[i])
 			}
 			s.on(mcbp.OpStat, groups(map[string][]string{
 				"vbucket-durability-state": {"vb_5:high_seqno", "79", "vb_5:high_prepared_seqno", test.prepared, "vb_5", "replica"},
-				"vbucket-seqno":            told,
+				"vbucket-seqno":            reported,
 			}))
 			got, err := c.VBucketStates(t.Context())
 			require.NoError(t, err)

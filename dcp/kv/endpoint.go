@@ -117,13 +117,13 @@ func (e *Endpoint) stepTimeout() time.Duration {
 	return DefaultStepTimeout
 }
 
-// encrypted reports whether connections use TLS.
-func (e *Endpoint) encrypted() bool { return e.TLS != nil || e.TLSSource != nil }
+// isEncrypted reports whether connections use TLS.
+func (e *Endpoint) isEncrypted() bool { return e.TLS != nil || e.TLSSource != nil }
 
 // String shows the node, its address, the user, and whether the connection is encrypted.
 func (e Endpoint) String() string {
 	transport := "tcp"
-	if e.encrypted() {
+	if e.isEncrypted() {
 		transport = "tls"
 	}
 	return fmt.Sprintf("%s (%s, %s, %v)", e.Node, e.Addr, transport, e.Credentials)

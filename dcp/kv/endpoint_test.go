@@ -19,7 +19,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// Mistakes in an endpoint are reported before anything is dialled, with the name of the field.
+// Errors in an endpoint are reported before anything is dialled, with the name of the field.
 func TestAnEndpointIsCheckedBeforeItIsUsed(t *testing.T) {
 	source := func() (*tls.Config, error) { return nil, nil } //nolint:nilnil // never called
 	for _, c := range []struct {

@@ -84,7 +84,7 @@ func MayReturn(err error) bool {
 	case StepTLS:
 		return errors.Is(failed.Err, context.DeadlineExceeded) // a node without TLS may just close the connection
 	case StepSASL:
-		return errors.Is(failed.Err, context.DeadlineExceeded) || lost(failed.Err)
+		return errors.Is(failed.Err, context.DeadlineExceeded) || isConnectionLost(failed.Err)
 	}
 	if errors.As(err, &status) {
 		return status.Status.Temporary() || failed.Step == StepSelectBucket && status.Status == mcbp.StatusKeyNotFound
@@ -92,8 +92,8 @@ func MayReturn(err error) bool {
 	return !errors.As(err, &feature)
 }
 
-// lost reports whether a connection broke before the node had answered.
-func lost(err error) bool {
+// isConnectionLost reports whether a connection broke before the node had answered.
+func isConnectionLost(err error) bool {
 	if errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) { // a custom dialer may not wrap them
 		return true
 	}
@@ -241,14 +241,14 @@ const maxMessage = 200
 
 // message extracts the text of an error answer: {"error":{"context":"…"}}, or plain text.
 func message(f mcbp.Frame) string {
-	var said struct {
+	var output struct {
 		Error struct {
 			Context string `json:"context"`
 		} `json:"error"`
 	}
 	text := string(f.Value())
-	if json.Unmarshal(f.Value(), &said) == nil {
-		text = said.Error.Context
+	if json.Unmarshal(f.Value(), &output) == nil {
+		text = output.Error.Context
 	}
 	text = strings.Map(func(r rune) rune {
 		if r == unicode.ReplacementChar || !unicode.IsPrint(r) {

@@ -209,10 +209,10 @@ func TestAStepHasOneDeadlineForAllItsExchanges(t *testing.T) {
 	})
 }
 
-// deaf is a connection without support for deadlines, like those through some proxies.
-type deaf struct{ net.Conn }
+// noDeadlineConn is a connection without support for deadlines, like those through some proxies.
+type noDeadlineConn struct{ net.Conn }
 
-func (deaf) SetDeadline(time.Time) error { return errors.ErrUnsupported }
+func (noDeadlineConn) SetDeadline(time.Time) error { return errors.ErrUnsupported }
 
 func TestAConnectionWithoutDeadlinesIsClosedInstead(t *testing.T) {
 	for _, exchange := range exchanges {
@@ -220,7 +220,7 @@ func TestAConnectionWithoutDeadlinesIsClosedInstead(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newServer(t)
 				s.scram(kv.ScramSHA1)
-				s.wrap = func(near, far net.Conn) (net.Conn, net.Conn) { return deaf{near}, far }
+				s.wrap = func(near, far net.Conn) (net.Conn, net.Conn) { return noDeadlineConn{near}, far }
 				s.on(exchange.op, silence)
 				since := time.Now()
 				_, err := kv.OpenDCP(t.Context(), s.endpoint(), consumerOpen)
@@ -262,7 +262,7 @@ func TestAConnectionDialledAfterTheTimeoutIsClosed(t *testing.T) {
 		isDeadline(t, err)
 		<-s.closed
 		s.requireNoSockets()
-		assert.Empty(t, s.seen())
+		assert.Empty(t, s.receivedRequests())
 	})
 }
 

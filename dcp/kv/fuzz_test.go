@@ -20,8 +20,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// tape is a peer that replays fixed data, a few bytes at a time, and ignores its input.
-type tape struct {
+// replayConn is a peer that replays fixed data, a few bytes at a time, and ignores its input.
+type replayConn struct {
 	net.Conn // nil: nothing else may be used
 	says     *bytes.Reader
 	few      int
@@ -29,18 +29,18 @@ type tape struct {
 	closed   bool
 }
 
-func (p *tape) Read(b []byte) (int, error)      { return p.says.Read(b[:min(len(b), p.few)]) }
-func (p *tape) Write(b []byte) (int, error)     { p.sent += len(b); return len(b), nil }
-func (p *tape) Close() error                    { p.closed = true; return nil }
-func (p *tape) SetDeadline(time.Time) error     { return nil }
-func (p *tape) RemoteAddr() net.Addr            { return &net.TCPAddr{IP: net.IPv6loopback, Port: 11210} }
-func (p *tape) SetReadDeadline(time.Time) error { return nil }
+func (c *replayConn) Read(b []byte) (int, error)      { return c.says.Read(b[:min(len(b), c.few)]) }
+func (c *replayConn) Write(b []byte) (int, error)     { c.sent += len(b); return len(b), nil }
+func (c *replayConn) Close() error                    { c.closed = true; return nil }
+func (c *replayConn) SetDeadline(time.Time) error     { return nil }
+func (c *replayConn) RemoteAddr() net.Addr            { return &net.TCPAddr{IP: net.IPv6loopback, Port: 11210} }
+func (c *replayConn) SetReadDeadline(time.Time) error { return nil }
 
 // endpoint leads to the tape.
-func (p *tape) endpoint(mechanisms ...Mechanism) Endpoint {
+func (c *replayConn) endpoint(mechanisms ...Mechanism) Endpoint {
 	return Endpoint{
 		Node: "n0", Addr: "[::1]:11210", Credentials: Credentials{User: "user", Password: "battery-staple"}, Mechanisms: mechanisms, AllowPlainAuth: true,
-		Dial: func(context.Context, string, string) (net.Conn, error) { return p, nil },
+		Dial: func(context.Context, string, string) (net.Conn, error) { return c, nil },
 	}
 }
 
@@ -61,7 +61,7 @@ func FuzzHandshake(f *testing.F) {
 	f.Add([]byte(challenge.Frame()), true, uint8(3))
 	f.Add([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"), true, uint8(100))
 	f.Fuzz(func(t *testing.T, says []byte, list bool, few uint8) {
-		peer := &tape{says: bytes.NewReader(says), few: 1 + int(few)}
+		peer := &replayConn{says: bytes.NewReader(says), few: 1 + int(few)}
 		ep := peer.endpoint(Plain)
 		if list {
 			ep = peer.endpoint()
@@ -174,7 +174,7 @@ func recordedAnswers(t testing.TB) (all [][]byte) {
 // Without good answers among its seeds, the fuzzer might never get far.
 func TestTheFuzzersSeedsOpenAConnection(t *testing.T) {
 	for _, says := range recordedAnswers(t) {
-		peer := &tape{says: bytes.NewReader(append(says, "and what follows"...)), few: 3}
+		peer := &replayConn{says: bytes.NewReader(append(says, "and what follows"...)), few: 3}
 		conn, err := OpenDCP(t.Context(), peer.endpoint(Plain), DCPOpen{Bucket: "default", Name: "a name", Role: Producer})
 		require.NoError(t, err)
 		rest, err := io.ReadAll(conn)

@@ -32,7 +32,7 @@ type handshake struct {
 	granted []mcbp.Feature
 }
 
-// Format prints only the node, whatever the verb, so that secrets are never printed.
+// Format prints only the node, for any verb, so that secrets are never printed.
 func (h *handshake) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "handshake with %v", h.ep) }
 
 // connect dials, encrypts, authenticates, negotiates, and selects the bucket unless its name is empty. HELLO comes
@@ -48,7 +48,7 @@ func connect(ctx context.Context, ep *Endpoint, bucket string, hello hello) (*ha
 		{StepConfig, func(context.Context) error { return h.validate(bucket) }},
 		{StepDial, h.dial},
 	}
-	if ep.encrypted() {
+	if ep.isEncrypted() {
 		steps = append(steps, step{StepTLS, h.encrypt})
 	}
 	if ep.Credentials.User != "" {
@@ -180,7 +180,7 @@ func (h *handshake) roundTrip(p *mcbp.Packet) (mcbp.Frame, error) {
 	return f, nil
 }
 
-// exchange sends a request and reads its answer, whatever the status, and not one byte more: what follows belongs to
+// exchange sends a request and reads its answer, regardless of the status, and not one byte more: what follows belongs to
 // the connection's next user.
 func (h *handshake) exchange(p *mcbp.Packet) (mcbp.Frame, error) {
 	h.opaque++
@@ -404,7 +404,7 @@ func (h *handshake) stat(group, key string) (value string, err error) {
 func Nuke(ctx context.Context, ep Endpoint, bucket, name string) error {
 	conn, err := OpenDCP(ctx, ep, DCPOpen{Bucket: bucket, Name: name, Role: Consumer})
 	if err != nil {
-		if unanswered(err) {
+		if isOpenUnanswered(err) {
 			return fmt.Errorf("%w: %w", ErrNukeUnanswered, err)
 		}
 		return err
@@ -413,8 +413,8 @@ func Nuke(ctx context.Context, ep Endpoint, bucket, name string) error {
 	return nil
 }
 
-// unanswered reports whether the OPEN was sent but not answered.
-func unanswered(err error) bool {
+// isOpenUnanswered reports whether the OPEN was sent but not answered.
+func isOpenUnanswered(err error) bool {
 	var failed *ConnectError
 	var refused *StatusError
 	return errors.As(err, &failed) && failed.Step == StepDCPOpen && !errors.As(err, &refused) && !errors.Is(err, errBadName)

@@ -30,13 +30,13 @@ var consumerOpen = kv.DCPOpen{
 
 var producerOpen = kv.DCPOpen{Bucket: consumerOpen.Bucket, Name: consumerOpen.Name, Role: kv.Producer}
 
-// recorded is a handshake from testdata: requests and answers in turn.
-type recorded struct {
+// recordedHandshake is a handshake from testdata: requests and answers in turn.
+type recordedHandshake struct {
 	title             string
 	requests, answers []mcbp.Frame
 }
 
-func recordings(t *testing.T) (all []recorded) {
+func recordings(t *testing.T) (all []recordedHandshake) {
 	t.Helper()
 	file, err := os.Open("testdata/handshakes.txt")
 	require.NoError(t, err)
@@ -45,7 +45,7 @@ func recordings(t *testing.T) (all []recorded) {
 	for lines.Scan() {
 		mark, rest, _ := strings.Cut(lines.Text(), " ")
 		if mark == "#" {
-			all = append(all, recorded{title: rest})
+			all = append(all, recordedHandshake{title: rest})
 			continue
 		}
 		f, err := hex.DecodeString(rest)
@@ -91,10 +91,10 @@ func TestOpenDCPMatchesRecordedHandshakes(t *testing.T) {
 			require.NoError(t, conn.Close())
 
 			sent := map[mcbp.Opcode]mcbp.Frame{}
-			for _, f := range s.seen() {
+			for _, f := range s.receivedRequests() {
 				sent[f.Opcode()] = f
 			}
-			require.Len(t, s.seen(), 4)
+			require.Len(t, s.receivedRequests(), 4)
 			for _, want := range r.requests {
 				require.Contains(t, sent, want.Opcode())
 				got := sent[want.Opcode()]
@@ -138,7 +138,7 @@ func TestHelloWithExtendedErrorsComesBeforeTheBucketIsSelected(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := newServer(t)
 			require.NoError(t, open(s.endpoint()))
-			got := s.seen()
+			got := s.receivedRequests()
 			at := func(op mcbp.Opcode) int {
 				return slices.IndexFunc(got, func(f mcbp.Frame) bool { return f.Opcode() == op })
 			}
@@ -239,7 +239,7 @@ func TestAgentNameIsTruncatedByBytes(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, conn.Close())
 	agent := func() []byte {
-		for _, f := range slices.Backward(s.seen()) {
+		for _, f := range slices.Backward(s.receivedRequests()) {
 			if f.Opcode() == mcbp.OpHello {
 				return f.Key()
 			}
@@ -330,7 +330,7 @@ func TestThePasswordIsNotSentInPlainUnlessThatIsAllowed(t *testing.T) {
 	require.ErrorIs(t, err, kv.ErrPlainRefused)
 	assert.ErrorContains(t, err, "set allow_plain_auth")
 	<-s.closed
-	assert.Empty(t, s.seen(), "not one byte")
+	assert.Empty(t, s.receivedRequests(), "not one byte")
 
 	ep.AllowPlainAuth = true
 	c, err := kv.Connect(t.Context(), ep, "orders")

@@ -56,7 +56,7 @@ func (h *handshake) mechanism() (Mechanism, error) {
 		allowed = DefaultMechanisms()
 	}
 	safe := allowed
-	if !h.ep.AllowPlainAuth && !h.ep.encrypted() {
+	if !h.ep.AllowPlainAuth && !h.ep.isEncrypted() {
 		safe = slices.DeleteFunc(slices.Clone(allowed), func(m Mechanism) bool { return m == Plain })
 	}
 	switch {
@@ -184,9 +184,9 @@ type scramClients struct {
 }
 
 const (
-	keptScramUsers = 16
-	keptScramSalts = 256
-	maxScramSalt   = 1 << 10
+	maxScramUsers = 16
+	maxScramSalts = 256
+	maxScramSalt  = 1 << 10
 )
 
 var scramClientsInUse = scramClients{all: map[scramUser]*scramClient{}}
@@ -202,21 +202,21 @@ func (s *scramClients) get(m Mechanism, as Credentials) (*scramClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(s.all) >= keptScramUsers {
+	if len(s.all) >= maxScramUsers {
 		clear(s.all)
 	}
 	s.all[who] = &scramClient{client.WithMinIterations(minIterations), map[string]bool{}}
 	return s.all[who], nil
 }
 
-// salted notes that a client will have the keys for a salt. A client with too many salts is not used again.
-func (s *scramClients) salted(client *scramClient, salt string) {
+// recordSalt notes that a client will have the keys for a salt. A client with too many salts is not used again.
+func (s *scramClients) recordSalt(client *scramClient, salt string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(salt) <= maxScramSalt {
 		client.salts[salt] = true
 	}
-	if len(salt) > maxScramSalt || len(client.salts) > keptScramSalts {
+	if len(salt) > maxScramSalt || len(client.salts) > maxScramSalts {
 		maps.DeleteFunc(s.all, func(_ scramUser, other *scramClient) bool { return other == client })
 	}
 }
@@ -243,7 +243,7 @@ func (c *scramConversation) answer(challenge string) (proof, why string) {
 		return "", why
 	}
 	_, salt, _ := strings.Cut(challenge, ",") // includes the number of iterations
-	scramClientsInUse.salted(c.client, salt)
+	scramClientsInUse.recordSalt(c.client, salt)
 	proof, err := c.steps.Step(challenge)
 	if err != nil {
 		return "", "the challenge is malformed"
@@ -294,24 +294,24 @@ const secretPiece = 4
 var errRedacted error = &mcbp.MalformedError{Why: "redacted, because it repeats part of the login"}
 
 // redact returns err, or errRedacted if err shows a header with part of a secret.
-func (u secrets) redact(err error) error {
+func (s secrets) redact(err error) error {
 	var malformed *mcbp.MalformedError
-	if errors.As(err, &malformed) && u.in(malformed.Header[:]) {
+	if errors.As(err, &malformed) && s.in(malformed.Header[:]) {
 		return errRedacted
 	}
 	return err
 }
 
 // withoutPassword returns a word from the node, or "" if it is part of the password.
-func (u secrets) withoutPassword(word string) string {
-	if bytes.Contains(u[0], []byte(word)) {
+func (s secrets) withoutPassword(word string) string {
+	if bytes.Contains(s[0], []byte(word)) {
 		return ""
 	}
 	return word
 }
 
-func (u secrets) in(header []byte) bool {
-	for i, words := range u {
+func (s secrets) in(header []byte) bool {
+	for i, words := range s {
 		n := min(len(words), secretPiece)
 		for at := 0; n > 0 && at+n <= len(words); at++ {
 			if bytes.Contains(header, words[at:at+n]) {

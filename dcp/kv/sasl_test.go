@@ -18,7 +18,7 @@ import (
 
 // logins are the login requests, as opcode and key.
 func (s *server) logins() (all []string) {
-	for _, f := range s.seen() {
+	for _, f := range s.receivedRequests() {
 		switch f.Opcode() {
 		case mcbp.OpSASLListMechs, mcbp.OpSASLAuth, mcbp.OpSASLStep:
 			all = append(all, strings.TrimSpace(f.Opcode().String()+" "+string(f.Key())))
@@ -29,7 +29,7 @@ func (s *server) logins() (all []string) {
 
 // requireSilence fails if the password was sent, plain or encoded as in files or URLs.
 func (s *server) requireSilence() {
-	for _, f := range s.seen() {
+	for _, f := range s.receivedRequests() {
 		require.NotContains(s.t, string(f), password)
 		require.NotContains(s.t, string(f), base64.StdEncoding.EncodeToString([]byte(password)))
 	}
@@ -63,7 +63,7 @@ func TestScramTakesNamesAndPasswordsAsTheyAre(t *testing.T) {
 		s.user, s.password = "u-"+words, "p-"+words
 		s.scram(kv.ScramSHA1)
 		s.connect()
-		assert.Contains(t, string(s.seen()[1].Value()), "n=u-"+words+",")
+		assert.Contains(t, string(s.receivedRequests()[1].Value()), "n=u-"+words+",")
 	}
 }
 
@@ -298,7 +298,7 @@ func TestABadChallengeIsNotAnswered(t *testing.T) {
 	}
 }
 
-// The challenge may go on with extensions (RFC 5802 §5.1).
+// The challenge may continue with extensions (RFC 5802 §5.1).
 func TestAChallengeMayHaveExtensions(t *testing.T) {
 	s := newServer(t)
 	s.scram(kv.ScramSHA1)

@@ -19,20 +19,20 @@ func TestTheKeyCacheIsBounded(t *testing.T) {
 	}
 	first := get("a")
 	for range 2 {
-		for i := range keptScramSalts {
-			clients.salted(first, strconv.Itoa(i))
+		for i := range maxScramSalts {
+			clients.recordSalt(first, strconv.Itoa(i))
 		}
 	}
 	assert.Same(t, first, get("a"))
-	clients.salted(first, "one more")
+	clients.recordSalt(first, "one more")
 	second := get("a")
 	assert.NotSame(t, first, second)
-	clients.salted(first, "a login that had begun before")
+	clients.recordSalt(first, "a login that had begun before")
 	assert.Same(t, second, get("a"))
-	clients.salted(second, strings.Repeat("s", maxScramSalt+1))
+	clients.recordSalt(second, strings.Repeat("s", maxScramSalt+1))
 	assert.NotSame(t, second, get("a"))
-	for i := range 3 * keptScramUsers {
+	for i := range 3 * maxScramUsers {
 		get(strconv.Itoa(i))
-		assert.LessOrEqual(t, len(clients.all), keptScramUsers)
+		assert.LessOrEqual(t, len(clients.all), maxScramUsers)
 	}
 }

@@ -66,7 +66,7 @@ func TestAMalformedFrameThatRepeatsALoginIsNotShown(t *testing.T) {
 			for at := 1; ; at++ {
 				var repeated []byte
 				s.on(op, func(net.Conn, mcbp.Frame) [][]byte {
-					for _, f := range s.seen() {
+					for _, f := range s.receivedRequests() {
 						if f.Opcode() == last {
 							repeated = f
 						}
@@ -108,7 +108,7 @@ func attempt(t *testing.T, ep kv.Endpoint) error {
 
 // proof is the last part of the last SCRAM message.
 func (s *server) proof() (p []byte) {
-	for _, f := range s.seen() {
+	for _, f := range s.receivedRequests() {
 		if f.Opcode() == mcbp.OpSASLStep {
 			_, proof, _ := strings.Cut(string(f.Value()), ",p=")
 			p = []byte(proof)

@@ -38,7 +38,7 @@ type server struct {
 	mu       sync.Mutex
 	requests []mcbp.Frame
 	conns    []net.Conn
-	near     []*counted
+	near     []*closeTrackingConn
 	closed   chan struct{} // one token per connection that the client has closed
 	wg       sync.WaitGroup
 }
@@ -70,13 +70,13 @@ func (s *server) listen() {
 	s.t.Cleanup(func() { _ = s.listener.Close() })
 }
 
-// counted reports when it is closed.
-type counted struct {
+// closeTrackingConn reports when it is closed.
+type closeTrackingConn struct {
 	net.Conn
 	closed atomic.Bool
 }
 
-func (c *counted) Close() error {
+func (c *closeTrackingConn) Close() error {
 	c.closed.Store(true)
 	return c.Conn.Close()
 }
@@ -138,7 +138,7 @@ func (s *server) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	if s.wrap != nil {
 		near, far = s.wrap(near, far)
 	}
-	ours := &counted{Conn: near}
+	ours := &closeTrackingConn{Conn: near}
 	s.mu.Lock()
 	s.conns = append(s.conns, far)
 	s.near = append(s.near, ours)
@@ -197,15 +197,15 @@ func (s *server) on(op mcbp.Opcode, r reply) {
 	s.replies[op] = r
 }
 
-// seen returns the requests so far.
-func (s *server) seen() []mcbp.Frame {
+// receivedRequests returns the requests so far.
+func (s *server) receivedRequests() []mcbp.Frame {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append([]mcbp.Frame(nil), s.requests...)
 }
 
 func (s *server) last() mcbp.Frame {
-	all := s.seen()
+	all := s.receivedRequests()
 	require.NotEmpty(s.t, all)
 	return all[len(all)-1]
 }

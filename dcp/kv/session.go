@@ -83,7 +83,7 @@ func (s *Session) Client(ctx context.Context) (*Client, error) {
 		s.mu.Unlock()
 		return nil, &closedError{node: s.node}
 	}
-	if s.alive() {
+	if s.isAlive() {
 		defer s.mu.Unlock()
 		return s.client, nil
 	}
@@ -103,8 +103,8 @@ func (s *Session) Client(ctx context.Context) (*Client, error) {
 	}
 }
 
-// alive reports whether the client can be used, and counts a failure if its connection broke soon after it was opened. s.mu is held.
-func (s *Session) alive() bool {
+// isAlive reports whether the client can be used, and counts a failure if its connection broke soon after it was opened. s.mu is held.
+func (s *Session) isAlive() bool {
 	if s.client == nil {
 		return false
 	}

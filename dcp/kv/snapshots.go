@@ -103,9 +103,9 @@ func (c *Client) CheckDownload() error { return c.noDownload }
 // checkDownload returns why the node must not be asked to log in to other nodes.
 func (e *Endpoint) checkDownload() error {
 	switch files := e.EngineTLS; {
-	case e.encrypted() && (files.CA == "" || files.Certificate == "" || files.Key == ""):
+	case e.isEncrypted() && (files.CA == "" || files.Certificate == "" || files.Key == ""):
 		return errors.New("the engine needs certificates to connect to other engines, and their location on its disk is unknown")
-	case !e.encrypted() && !e.AllowPlainAuth && e.Credentials.Password != "":
+	case !e.isEncrypted() && !e.AllowPlainAuth && e.Credentials.Password != "":
 		return errors.New("the request for a download contains a password, which needs TLS or allow_plain_auth")
 	}
 	return nil
@@ -130,7 +130,7 @@ func (c *Client) DownloadSnapshot(ctx context.Context, vb uint16, source Endpoin
 	host, port, _ := net.SplitHostPort(source.Addr) // it is valid
 	order := map[string]any{"host": host, "bucket": c.bucket, "fsync_interval": fsyncInterval}
 	order["port"], _ = strconv.Atoi(port)
-	if source.encrypted() {
+	if source.isEncrypted() {
 		order["tls"] = map[string]string{"ca_store": c.engineTLS.CA, "cert": c.engineTLS.Certificate, "key": c.engineTLS.Key}
 	}
 	if who := source.Credentials; who.User != "" {

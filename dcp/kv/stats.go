@@ -232,8 +232,8 @@ func (s *copyStats) find(vb uint16) *copyStat {
 
 func (s *copyStats) infos() map[uint16]VBucketInfo {
 	infos := make(map[uint16]VBucketInfo, len(s.all))
-	for vb, is := range s.all {
-		infos[vb] = is.VBucketInfo
+	for vb, stat := range s.all {
+		infos[vb] = stat.VBucketInfo
 	}
 	return infos
 }
@@ -303,12 +303,12 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 		"high_seqno": &info.SnapshotEnd, "abs_high_seqno": &info.High, "last_persisted_seqno": &info.Persisted,
 		"high_prepared_seqno": &info.HighPrepared, "uuid": &info.UUID,
 	}
-	group, told := "vbucket-seqno "+strconv.Itoa(int(vb)), map[string]bool{}
+	group, reported := "vbucket-seqno "+strconv.Itoa(int(vb)), map[string]bool{}
 	err := c.vbStats(ctx, group, vb, func(of uint16, name, value string) (err error) {
 		if of != vb {
 			return nil
 		}
-		told[name] = true
+		reported[name] = true
 		if number, ok := numbers[name]; ok {
 			*number, err = parseNumber(value)
 		}
@@ -317,11 +317,11 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	if err != nil {
 		return info, err
 	}
-	if err := missingStat(group, told, "high_seqno", "last_persisted_seqno"); err != nil {
+	if err := missingStat(group, reported, "high_seqno", "last_persisted_seqno"); err != nil {
 		return info, err
 	}
-	if !told["abs_high_seqno"] {
-		info.High, err = c.arrived(ctx, vb)
+	if !reported["abs_high_seqno"] {
+		info.High, err = c.receivedSeqno(ctx, vb)
 	}
 	if info.SnapshotEnd <= info.High {
 		info.SnapshotEnd = 0
@@ -329,9 +329,9 @@ func (c *Client) VBucketSeqno(ctx context.Context, vb uint16) (SeqnoInfo, error)
 	return info, err
 }
 
-// arrived reads the high seqno of a vbucket from engines without abs_high_seqno, whose seqno stats have the end of the
+// receivedSeqno reads the high seqno of a vbucket from engines without abs_high_seqno, whose seqno stats have the end of the
 // snapshot under that name.
-func (c *Client) arrived(ctx context.Context, vb uint16) (uint64, error) {
+func (c *Client) receivedSeqno(ctx context.Context, vb uint16) (uint64, error) {
 	group := "vbucket-durability-state " + strconv.Itoa(int(vb))
 	infos, err := c.vbucketInfos(ctx, group, vb)
 	if err != nil {
@@ -344,9 +344,9 @@ func (c *Client) arrived(ctx context.Context, vb uint16) (uint64, error) {
 }
 
 // missingStat returns an error if the node's answer lacks a value: a missing value must not pass for 0.
-func missingStat(group string, told map[string]bool, names ...string) error {
+func missingStat(group string, reported map[string]bool, names ...string) error {
 	for _, name := range names {
-		if !told[name] {
+		if !reported[name] {
 			return &ProtocolError{Answer: fmt.Sprintf("%v %q", mcbp.OpStat, group), Why: "the answer lacks " + name}
 		}
 	}
@@ -365,10 +365,10 @@ type Estimate struct {
 // error is a [StatusError] with mcbp.StatusNotMyVBucket. If the answer lacks the item count or the status, the error is a [ProtocolError].
 func (c *Client) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (Estimate, error) {
 	var e Estimate
-	group, told := fmt.Sprintf("dcp-vbtakeover %d %s", vb, conn), map[string]bool{}
+	group, reported := fmt.Sprintf("dcp-vbtakeover %d %s", vb, conn), map[string]bool{}
 	p := &mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte(group), VBucket: vb}
 	err := c.stats(ctx, p, func(key, value string) (err error) {
-		told[key] = true
+		reported[key] = true
 		switch key {
 		case "status":
 			e.Status = value
@@ -380,7 +380,7 @@ func (c *Client) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (
 	if err != nil {
 		return e, err
 	}
-	return e, missingStat(group, told, "status", "estimate")
+	return e, missingStat(group, reported, "status", "estimate")
 }
 
 // DCPConnection is a DCP connection on a node.
@@ -412,7 +412,7 @@ func (c *Client) DCPConnections(ctx context.Context) ([]DCPConnection, error) {
 
 // DCPTakeovers returns the takeovers in which this node is handing vbuckets of the selected bucket to other nodes, as a map from connection name to
 // vbuckets. It leaves out connections that the node has decided to close. The exception is a closing connection that shares its name with another
-// connection, because their streams cannot be told apart.
+// connection, because their streams cannot be distinguished.
 func (c *Client) DCPTakeovers(ctx context.Context) (map[string][]uint16, error) {
 	open, takeovers := map[string]bool{}, map[string][]uint16{}
 	var unreadable error

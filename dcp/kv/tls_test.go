@@ -99,7 +99,7 @@ func TestAMissingClientCertificateFailsTheTLSStep(t *testing.T) {
 			ep.TLS = &tls.Config{RootCAs: ca.pool()}
 			err := tlsStep(t, s, ep)
 			assert.ErrorContains(t, err, "remote error: tls: ")
-			assert.Empty(t, s.seen())
+			assert.Empty(t, s.receivedRequests())
 
 			stranger := newAuthority(t)
 			ep.TLS.Certificates = []tls.Certificate{stranger.node("manager")}
@@ -237,7 +237,7 @@ func TestASourceWithoutAConfigurationNeverMeansPlainTCP(t *testing.T) {
 	assert.ErrorIs(t, tlsStep(t, s, ep), reason)
 	ep.TLSSource = func() (*tls.Config, error) { return nil, nil } //nolint:nilnil // the mistake
 	assert.ErrorContains(t, tlsStep(t, s, ep), "no configuration")
-	assert.Empty(t, s.seen())
+	assert.Empty(t, s.receivedRequests())
 }
 
 // A peer that breaks off the TLS handshake costs one attempt.
@@ -284,7 +284,7 @@ func TestAPeerThatBreaksTheTLSHandshakeCostsOneAttempt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				near, far := net.Pipe()
-				ours := &counted{Conn: near}
+				ours := &closeTrackingConn{Conn: near}
 				var peer sync.WaitGroup
 				if name != "deaf" {
 					peer.Go(func() {
@@ -339,13 +339,13 @@ func TestScramAndPlainUnderTLS(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, client.Close())
 		assert.Equal(t, "SASL_AUTH "+string(m), s.logins()[1])
-		assert.Equal(t, m == kv.Plain, strings.Contains(string(s.seen()[1]), password))
+		assert.Equal(t, m == kv.Plain, strings.Contains(string(s.receivedRequests()[1]), password))
 	}
 }
 
 // listenIPv6 makes the server listen on IPv6 loopback, and returns its address. If the machine has no IPv6, there is
 // only the address.
-func (s *server) listenIPv6() (addr string, there bool) {
+func (s *server) listenIPv6() (addr string, present bool) {
 	listener, err := net.Listen("tcp", "[::1]:0")
 	if err != nil {
 		s.listen()
@@ -362,7 +362,7 @@ func TestScramUnderTLSOverIPv6(t *testing.T) {
 	for _, m := range []kv.Mechanism{kv.ScramSHA1, kv.ScramSHA256, kv.ScramSHA512} {
 		s := newServer(t)
 		s.scram(m)
-		addr, there := s.listenIPv6()
+		addr, present := s.listenIPv6()
 		s.wrap = func(near, far net.Conn) (net.Conn, net.Conn) {
 			return near, tls.Server(far, &tls.Config{
 				Certificates: []tls.Certificate{ca.node("::1")}, ClientAuth: tls.RequireAndVerifyClientCert, ClientCAs: ca.pool(),
@@ -377,7 +377,7 @@ func TestScramUnderTLSOverIPv6(t *testing.T) {
 		require.NoError(t, err)
 		state := conn.(*tls.Conn).ConnectionState()
 		require.NoError(t, state.PeerCertificates[0].VerifyHostname("::1"))
-		if there {
+		if present {
 			assert.True(t, conn.RemoteAddr().(*net.TCPAddr).IP.Equal(net.IPv6loopback))
 		}
 		assert.Equal(t, []string{"SASL_LIST_MECHS", "SASL_AUTH " + string(m), "SASL_STEP " + string(m)}, s.logins())
@@ -386,13 +386,13 @@ func TestScramUnderTLSOverIPv6(t *testing.T) {
 		require.NoError(t, conn.Close())
 
 		ep.TLS.RootCAs = newAuthority(t).pool()
-		before := len(s.seen())
+		before := len(s.receivedRequests())
 		_, err = kv.OpenDCP(t.Context(), ep, consumerOpen)
 		var failed *kv.ConnectError
 		require.ErrorAs(t, err, &failed)
 		assert.Equal(t, kv.StepTLS, failed.Step)
 		assert.Equal(t, addr, failed.Addr)
-		assert.Len(t, s.seen(), before, "not a word to somebody else")
+		assert.Len(t, s.receivedRequests(), before, "not a word to somebody else")
 	}
 }
 
@@ -401,7 +401,7 @@ func TestAbortDoesNotWaitForAPeerThatDoesNotRead(t *testing.T) {
 	ca := newAuthority(t)
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
-		ours := &counted{Conn: near}
+		ours := &closeTrackingConn{Conn: near}
 		client := tls.Client(ours, &tls.Config{InsecureSkipVerify: true})
 		server := tls.Server(far, &tls.Config{Certificates: []tls.Certificate{ca.node("n0.example")}, SessionTicketsDisabled: true})
 		done := outcome(func() (any, error) { return nil, server.HandshakeContext(t.Context()) })

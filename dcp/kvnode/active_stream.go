@@ -140,11 +140,11 @@ func (s *activeStream) advance() (again bool) {
 		s.finish(last)
 		return false
 	}
-	if s.takeover.waiting() {
+	if s.takeover.isWaiting() {
 		return false
 	}
 	if len(s.queue) == 0 && (s.captured >= s.request.End || !s.capture()) {
-		return s.ending() || s.caughtUp()
+		return s.ending() || s.handleCaughtUp()
 	}
 	s.sendItems()
 	return true
@@ -169,7 +169,7 @@ func (s *activeStream) capture() bool {
 	if visible == high {
 		visible = end
 	}
-	s.takeover.backup(s)
+	s.takeover.blockWritesIfSlow(s)
 	v.mu.Unlock()
 
 	s.from, s.whole, s.captured = s.whole, high, high
@@ -243,7 +243,7 @@ func (s *activeStream) sendItems() {
 			extra += prepareSurcharge
 		}
 		s.sent.Store(it.seqno)
-		s.backfill.sent()
+		s.backfill.countSent()
 		s.p.itemsSent.Add(1)
 	}
 	s.p.outstanding.Add(written + extra)
@@ -275,7 +275,7 @@ func (s *activeStream) encode(b []byte, it *item) []byte {
 	if it.kind != document || s.syncWrites && it.prior != 0 && it.prior <= s.from {
 		return s.encodeSyncWrite(b, it, key)
 	}
-	value, datatype := s.p.shown(it)
+	value, datatype := s.p.visibleValue(it)
 	if !it.deleted {
 		m := mcbp.Mutation{
 			VBucket: s.vb.id, Opaque: s.request.Opaque, Datatype: datatype, CAS: it.cas, BySeqno: it.seqno,
@@ -308,16 +308,16 @@ func (p *producer) withoutBody(it *item) (value []byte, datatype mcbp.Datatype) 
 	return value, datatype
 }
 
-// shown is a version's value as the consumer can read it: inflated if it did not negotiate compression, and only with
+// visibleValue is a version's value as the consumer can read it: inflated if it did not negotiate compression, and only with
 // the extended attributes that it asked for.
-func (p *producer) shown(it *item) ([]byte, mcbp.Datatype) {
+func (p *producer) visibleValue(it *item) ([]byte, mcbp.Datatype) {
 	if !it.deleted && p.flags&(mcbp.OpenFlagNoValue|mcbp.OpenFlagNoValueKeepType) != 0 {
 		return p.withoutBody(it)
 	}
 	if it.datatype&mcbp.DatatypeXattr != 0 && !(p.xattrs && (p.deletedXattrs || !it.deleted)) {
 		switch {
 		case it.deleted && p.xattrs:
-			return it.remains()
+			return it.tombstoneValue()
 		case it.deleted:
 			return nil, 0
 		}
@@ -333,8 +333,8 @@ func (p *producer) shown(it *item) ([]byte, mcbp.Datatype) {
 	return value, it.datatype & p.datatypes
 }
 
-// caughtUp decides what a stream does when it has sent everything.
-func (s *activeStream) caughtUp() (again bool) {
+// handleCaughtUp decides what a stream does when it has sent everything.
+func (s *activeStream) handleCaughtUp() (again bool) {
 	switch {
 	case s.captured >= s.request.End:
 		s.vb.removeStream(s)
@@ -387,9 +387,9 @@ type streamOptions struct {
 }
 
 // parseStreamOptions reads the value of a STREAM_REQ. Several streams for a vbucket are not supported.
-func parseStreamOptions(value []byte) (w streamOptions, status mcbp.Status) {
+func parseStreamOptions(value []byte) (o streamOptions, status mcbp.Status) {
 	if len(value) == 0 {
-		return w, mcbp.StatusSuccess
+		return o, mcbp.StatusSuccess
 	}
 	var from struct {
 		Purge       *string         `json:"purge_seqno"`
@@ -401,60 +401,60 @@ func parseStreamOptions(value []byte) (w streamOptions, status mcbp.Status) {
 	err := json.Unmarshal(value, &from)
 	switch {
 	case err != nil || from.Collections != nil && from.Scope != nil:
-		return w, mcbp.StatusInvalid
+		return o, mcbp.StatusInvalid
 	case from.StreamID != nil:
-		return w, mcbp.StatusStreamIDInvalid
+		return o, mcbp.StatusStreamIDInvalid
 	case from.Purge == nil && from.Collections == nil && from.Scope == nil && from.UID == nil:
-		return w, mcbp.StatusInvalid
+		return o, mcbp.StatusInvalid
 	}
 	if from.Purge != nil {
-		if w.purge, err = strconv.ParseUint(*from.Purge, 10, 64); err != nil {
-			return w, mcbp.StatusInvalid
+		if o.purge, err = strconv.ParseUint(*from.Purge, 10, 64); err != nil {
+			return o, mcbp.StatusInvalid
 		}
 	}
 	var ids []string
 	switch {
 	case from.Scope != nil:
-		ids, w.limited, w.scoped = []string{*from.Scope}, true, true
+		ids, o.limited, o.scoped = []string{*from.Scope}, true, true
 	case from.Collections != nil:
-		ids, w.limited = *from.Collections, true
+		ids, o.limited = *from.Collections, true
 	}
 	for _, text := range ids {
 		id, err := strconv.ParseUint(text, 16, 32)
 		if err != nil {
-			return w, mcbp.StatusInvalid
+			return o, mcbp.StatusInvalid
 		}
-		w.collections, w.scope = append(w.collections, uint32(id)), uint32(id)
+		o.collections, o.scope = append(o.collections, uint32(id)), uint32(id)
 	}
-	return w, mcbp.StatusSuccess
+	return o, mcbp.StatusSuccess
 }
 
 // filter makes the filter of a new stream from a copy with these collections. Consumers that do not know collections
 // get the default one.
-func (w streamOptions) filter(open *collectionSet, collections bool) (*streamFilter, mcbp.Status) {
+func (o streamOptions) filter(open *collectionSet, collections bool) (*streamFilter, mcbp.Status) {
 	switch {
 	case !collections:
-		w = streamOptions{limited: true, collections: []uint32{defaultCollection}}
-	case !w.limited:
+		o = streamOptions{limited: true, collections: []uint32{defaultCollection}}
+	case !o.limited:
 		return nil, mcbp.StatusSuccess
-	case w.scoped:
-		if !open.hasScope(w.scope) {
+	case o.scoped:
+		if !open.hasScope(o.scope) {
 			return nil, mcbp.StatusUnknownScope
 		}
-		f := &streamFilter{events: true, scoped: true, scope: w.scope}
+		f := &streamFilter{events: true, scoped: true, scope: o.scope}
 		for _, c := range open.collections {
-			if c.scope == w.scope {
+			if c.scope == o.scope {
 				f.collections = append(f.collections, c.id)
 			}
 		}
 		return f, mcbp.StatusSuccess
 	}
-	for _, id := range w.collections {
+	for _, id := range o.collections {
 		if !open.has(id) {
 			return nil, mcbp.StatusUnknownCollection
 		}
 	}
-	return &streamFilter{events: collections, collections: w.collections}, mcbp.StatusSuccess
+	return &streamFilter{events: collections, collections: o.collections}, mcbp.StatusSuccess
 }
 
 // admits reports whether an item is for the stream.
@@ -493,8 +493,8 @@ func (f *streamFilter) empty() bool {
 	return len(f.collections) == 0
 }
 
-// shows reports whether the consumer gets to see an item.
-func (s *activeStream) shows(it *item) bool {
+// isVisible reports whether the consumer gets to see an item.
+func (s *activeStream) isVisible(it *item) bool {
 	return (it.kind == document || s.syncWrites) && s.filter.admits(it) &&
 		(s.flatEvents || !isEvent(it.key) || it.key[1] != settingsEvent)
 }
@@ -547,8 +547,8 @@ func (b *backfill) begin(items int) {
 	b.phase.Store(int32(phase))
 }
 
-// sent counts an item that was sent.
-func (b *backfill) sent() {
+// countSent counts an item that was sent.
+func (b *backfill) countSent() {
 	if b.in() == fromDisk && b.left.Add(-1) == 0 {
 		b.phase.Store(int32(fromMemory))
 	}
@@ -602,8 +602,8 @@ func (s *activeStream) isTakeover() bool { return s.request.Flags&mcbp.StreamFla
 
 func (t *takeover) in(phase takeoverPhase) bool { return takeoverPhase(t.phase.Load()) == phase }
 
-// waiting reports whether the consumer has to answer; nothing is streamed until then.
-func (t *takeover) waiting() bool { return t.in(takeoverPending) || t.in(takeoverActive) }
+// isWaiting reports whether the consumer has to answer; nothing is streamed until then.
+func (t *takeover) isWaiting() bool { return t.in(takeoverPending) || t.in(takeoverActive) }
 
 // step sends the next state once everything has been sent and confirmed.
 func (t *takeover) step(s *activeStream) {
@@ -623,16 +623,16 @@ func (t *takeover) step(s *activeStream) {
 	s.p.send(s.vb.id, mcbp.SetVBucketState{VBucket: s.vb.id, Opaque: s.request.Opaque, State: state}.Append(nil))
 }
 
-// backup blocks further writes if the stream has been catching up for too long. The vbucket is locked.
-func (t *takeover) backup(s *activeStream) {
+// blockWritesIfSlow blocks further writes if the stream has been catching up for too long. The vbucket is locked.
+func (t *takeover) blockWritesIfSlow(s *activeStream) {
 	if s.isTakeover() && t.in(takeoverStreaming) && !s.vb.backup && !s.ending() &&
 		time.Since(s.opened) > s.p.c.node.opts.TakeoverMaxTime {
 		s.vb.backup = true
 	}
 }
 
-// markerAnswered handles the confirmation of a snapshot.
-func (s *activeStream) markerAnswered(status mcbp.Status) {
+// handleMarkerAnswer handles the confirmation of a snapshot.
+func (s *activeStream) handleMarkerAnswer(status mcbp.Status) {
 	if !s.isTakeover() || s.takeover.unacknowledged.Load() == 0 {
 		return
 	}
@@ -644,11 +644,11 @@ func (s *activeStream) markerAnswered(status mcbp.Status) {
 	s.notify()
 }
 
-// stateAnswered handles the answer to a SET_VBUCKET_STATE. When the consumer is pending, this copy becomes dead, which
+// handleStateAnswer handles the answer to a SET_VBUCKET_STATE. When the consumer is pending, this copy becomes dead, which
 // ends no stream; when the consumer is active, the stream is done. The producer is locked.
-func (s *activeStream) stateAnswered(status mcbp.Status) {
+func (s *activeStream) handleStateAnswer(status mcbp.Status) {
 	t, v := &s.takeover, s.vb
-	if !t.waiting() {
+	if !t.isWaiting() {
 		return
 	}
 	if status != mcbp.StatusSuccess {
@@ -666,8 +666,8 @@ func (s *activeStream) stateAnswered(status mcbp.Status) {
 		return // a SET_VBUCKET came in between
 	}
 	v.state, v.topology, v.backup = mcbp.VBucketDead, nil, false
-	v.changed()
-	v.roleChanged()
+	v.markDirty()
+	v.handleRoleChanged()
 	s.p.c.node.log.Debug("vbucket_handed_over", "bucket", v.bucket.name, "vb", v.id, "conn", s.p.name.Name)
 	t.phase.Store(int32(takeoverTail))
 	s.notify()

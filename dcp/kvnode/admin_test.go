@@ -125,10 +125,10 @@ func TestDeletingABucketClosesItsConnections(t *testing.T) {
 	remove := &mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(testBucket)}
 	admin.ok(remove)
 	assert.Equal(t, mcbp.StatusKeyNotFound, admin.do(remove).Status())
-	for _, f := range p.closed() {
+	for _, f := range p.awaitClosed() {
 		assert.NotEqual(t, mcbp.OpDCPStreamEnd, f.Opcode(), "the socket closes without a word")
 	}
-	user.closed()
+	user.awaitClosed()
 }
 
 // A connection that deletes its own bucket has none afterwards, not even a new one of the same name.
@@ -146,7 +146,7 @@ func TestDeletingTheSelectedBucketDeselectsIt(t *testing.T) {
 
 	p := openDCP(t, n, kvnode.RoleProducer, testLink, "")
 	p.write((&mcbp.Packet{Opcode: mcbp.OpDeleteBucket, Key: []byte(testBucket)}).Frame())
-	p.closed()
+	p.awaitClosed()
 }
 
 func TestVBucketStates(t *testing.T) {
@@ -236,7 +236,7 @@ func persistence(vb uint16, seqno uint64) *mcbp.Packet {
 }
 
 func TestSeqnoPersistenceBlocksItsConnection(t *testing.T) {
-	n := startNode(t, "n0", func(o *kvnode.Options) { o.PersistenceTimeout = patience })
+	n := startNode(t, "n0", func(o *kvnode.Options) { o.PersistenceTimeout = testTimeout })
 	writer, waiter := login(t, n), login(t, n)
 	writer.setVBucket(1, mcbp.VBucketActive)
 	writer.setVBucket(2, mcbp.VBucketActive)

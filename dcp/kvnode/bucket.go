@@ -67,9 +67,9 @@ type bucket struct {
 
 	// admin serialises commands that create, change and delete vbuckets.
 	admin sync.Mutex
-	// alone is the bucket's UUID while the node serves it without a cluster manager, and empty otherwise. admitsAtStart means
-	// that such a bucket, or a former one, lets clients in after a restart. Both are guarded by admin.
-	alone         string
+	// standalone is the bucket's UUID while the node serves it without a cluster manager, and empty otherwise. admitsAtStart means
+	// that such a bucket, or a former one, admits clients after a restart. Both are guarded by admin.
+	standalone    string
 	admitsAtStart bool
 
 	mu sync.Mutex
@@ -156,8 +156,8 @@ func (b *bucket) newCopy(id uint16, state mcbp.VBucketState, topology []byte) {
 	b.vbs[id].Store(v)
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.changed()
-	v.roleChanged()
+	v.markDirty()
+	v.handleRoleChanged()
 }
 
 func (b *bucket) deleteVBucket(id uint16) mcbp.Status {
@@ -194,7 +194,7 @@ func (b *bucket) openDCP(c *conn, end dcpEnd) bool {
 		older.end().shut()
 		older.close()
 	}
-	b.consumersChanged()
+	b.handleConsumersChanged()
 	return true
 }
 
@@ -207,7 +207,7 @@ func (b *bucket) closeDCP(c *conn, end dcpEnd) {
 	}
 	b.countConsumer(end, -1)
 	b.mu.Unlock()
-	b.consumersChanged()
+	b.handleConsumersChanged()
 }
 
 func (b *bucket) countConsumer(end dcpEnd, by int) {
@@ -253,11 +253,11 @@ func (b *bucket) consumerBuffer() uint32 {
 	return uint32(min(max(math.Round(share), minConsumerBuffer), math.MaxUint32))
 }
 
-// consumersChanged makes every consumer advertise its new share of the buffer.
-func (b *bucket) consumersChanged() {
+// handleConsumersChanged makes every consumer advertise its new share of the buffer.
+func (b *bucket) handleConsumersChanged() {
 	for _, c := range b.connections() {
 		if end, ok := c.end().(*consumer); ok {
-			end.resized()
+			end.handleResize()
 		}
 	}
 }
@@ -311,7 +311,7 @@ type documentSettings struct {
 	// FullPolicy is what an ephemeral bucket does when it is full.
 	FullPolicy string `json:"-"`
 	// DurableCopies is the most copies, the active included, that a chain may have for durable writes; 0 for no limit. As in
-	// engines, each CREATE_BUCKET sets it anew.
+	// engines, each CREATE_BUCKET sets it again.
 	DurableCopies uint64 `json:"-"`
 }
 
@@ -447,14 +447,14 @@ type bucketDetails struct {
 // describeBuckets answers `STAT bucket_details`. Engines 7.2 describe all buckets or none.
 func (c *conn) describeBuckets(f mcbp.Frame, name string) *mcbp.Packet {
 	all := c.node.describeBuckets()
-	one, there := all[name]
+	one, present := all[name]
 	key, answer := name, any(one)
 	switch {
 	case name == "":
 		key, answer = "bucket details", map[string]any{"buckets": slices.Collect(maps.Values(all))}
 	case c.node.opts.Version == Version72:
 		return c.answer(f, mcbp.StatusInvalid)
-	case !there:
+	case !present:
 		return c.answer(f, mcbp.StatusKeyNotFound)
 	}
 	value, err := json.Marshal(answer)
@@ -487,7 +487,7 @@ func (n *Node) describeBuckets() map[string]bucketDetails {
 }
 
 // A bucket has three limits. Clients may fill it up to the first; beyond that they get a temporary failure, because the
-// rest is for replication. A document that could never fit is refused for good. At the quota, consumers stop
+// rest is for replication. A document that could never fit is permanently refused. At the quota, consumers stop
 // acknowledging, so that producers stop sending once the buffers are full. That bounds the data that a peer can make the node store; a peer that keeps sending is disconnected.
 
 // clientShare is the part of the quota that clients may fill, in per cent.
@@ -499,8 +499,8 @@ func QuotaFor(documents, size int) int64 {
 	return int64(documents)*itemSize(1, size)*100/clientShare + 1
 }
 
-// room checks whether a client may store a document of this size.
-func (b *bucket) room(size int64) mcbp.Status {
+// checkQuota checks whether a client may store a document of this size.
+func (b *bucket) checkQuota(size int64) mcbp.Status {
 	if b.ephemeral && b.memory.Load()+size > b.watermark(highWatermark) {
 		b.reclaimer.isUrgent.Store(true)
 	}
@@ -515,7 +515,7 @@ func (b *bucket) room(size int64) mcbp.Status {
 
 // shortage returns and logs a message if a request was refused because the bucket's memory is full. Otherwise it returns "".
 func (b *bucket) shortage(f mcbp.Frame, status mcbp.Status) string {
-	if status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure || b.room(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
+	if status != mcbp.StatusNoMemory && status != mcbp.StatusTemporaryFailure || b.checkQuota(itemSize(0, int(f.BodyLen()))) == mcbp.StatusSuccess {
 		return ""
 	}
 	b.warnFull(time.Now())
@@ -543,9 +543,9 @@ func (b *bucket) takesReplicas() bool {
 	return b.memory.Load() <= b.quota.Load()
 }
 
-// overrun reports whether more has arrived than the quota and the consumers' buffers allow. Each limit may be exceeded
+// isOverrun reports whether more has arrived than the quota and the consumers' buffers allow. Each limit may be exceeded
 // by one document, and an item takes no more memory than its message on the wire.
-func (b *bucket) overrun() bool {
+func (b *bucket) isOverrun() bool {
 	if b.takesReplicas() {
 		return false
 	}

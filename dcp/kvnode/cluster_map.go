@@ -32,7 +32,7 @@ func (c *conn) setClusterConfig(f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	if b := c.node.bucket(string(f.Key())); b != nil {
-		if status := b.published(); status != mcbp.StatusSuccess {
+		if status := b.markPublished(); status != mcbp.StatusSuccess {
 			return c.answer(f, status)
 		}
 	}
@@ -76,12 +76,12 @@ func (c *conn) getClusterConfig(f mcbp.Frame) *mcbp.Packet {
 	return p
 }
 
-func (g *clusterConfig) equal(other *clusterConfig) bool {
-	return g.epoch == other.epoch && g.revision == other.revision && bytes.Equal(g.json, other.json)
+func (c *clusterConfig) equal(other *clusterConfig) bool {
+	return c.epoch == other.epoch && c.revision == other.revision && bytes.Equal(c.json, other.json)
 }
 
-func (g *clusterConfig) newerThan(other *clusterConfig) bool {
-	return g.epoch > other.epoch || g.epoch == other.epoch && g.revision > other.revision
+func (c *clusterConfig) newerThan(other *clusterConfig) bool {
+	return c.epoch > other.epoch || c.epoch == other.epoch && c.revision > other.revision
 }
 
 // attachConfig adds a configuration to an answer, unless the client has it and has negotiated not to get it twice.
@@ -113,9 +113,9 @@ func newAnnouncements() announcements { return announcements{wake: make(chan str
 // reader calls it.
 func (c *conn) announce() {
 	wanted := c.authenticated && c.features.has(mcbp.FeatureClusterMapPushBrief)
-	c.news.wanted.Store(wanted)
-	if wanted && !c.news.running {
-		c.news.running = true
+	c.announcements.wanted.Store(wanted)
+	if wanted && !c.announcements.running {
+		c.announcements.running = true
 		c.node.wg.Go(c.announcer)
 	}
 }
@@ -126,29 +126,29 @@ func (n *Node) announce(b *bucket) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.conns {
-		if !c.news.wanted.Load() || c.bucket.Load() != b {
+		if !c.announcements.wanted.Load() || c.bucket.Load() != b {
 			continue
 		}
-		wake(c.news.wake)
+		wake(c.announcements.wake)
 	}
 }
 
 // announcer is the goroutine that writes the announcements, one at a time.
 func (c *conn) announcer() {
-	var told *clusterConfig
+	var reported *clusterConfig
 	for {
 		select {
 		case <-c.done:
 			return
-		case <-c.news.wake:
+		case <-c.announcements.wake:
 		}
 		c.out.waitBelow(1)
 		b := c.bucket.Load()
 		config := c.node.configOf(b)
-		if !c.news.wanted.Load() || config == nil || config == told {
+		if !c.announcements.wanted.Load() || config == nil || config == reported {
 			continue
 		}
-		told = config
+		reported = config
 		c.reply(announcement(b, config))
 		if c.end() != nil {
 			c.signal() // the pump writes
@@ -168,8 +168,7 @@ func announcement(b *bucket, config *clusterConfig) *mcbp.Packet {
 	return p
 }
 
-// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the node makes the map for clients itself. That ends for
-// good when a manager uses the bucket, because from then on others may have newer copies. The bucket's file says so before the manager gets its answer, so
+// Without a cluster manager a node can serve a bucket alone: all vbuckets are active here, and the node makes the map for clients itself. That ends permanently when a manager uses the bucket, because from then on others may have newer copies. The bucket's file says so before the manager gets its answer, so
 // a restart never reactivates vbuckets that have moved.
 
 // ErrManaged means that a node cannot serve a bucket standalone, because a cluster manager uses the bucket or has used it. That is the case if the
@@ -195,7 +194,7 @@ func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid 
 	}
 	id := make([]byte, 16)
 	_, _ = rand.Read(id) // it never fails
-	created.alone, created.admitsAtStart = hex.EncodeToString(id), true
+	created.standalone, created.admitsAtStart = hex.EncodeToString(id), true
 	n.life.Lock()
 	status, err := n.addBucket(created)
 	n.life.Unlock()
@@ -205,7 +204,7 @@ func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid 
 		}
 		return "", fmt.Errorf("kvnode: bucket %q: %w", name, err)
 	}
-	b, release, err := n.aloneBucket(name)
+	b, release, err := n.standaloneBucket(name)
 	if err != nil {
 		return "", err // without waiting for its documents
 	}
@@ -220,22 +219,22 @@ func (n *Node) ServeAlone(ctx context.Context, name string, vbuckets int) (uuid 
 			return "", fmt.Errorf("kvnode: bucket %q: %w", name, w.err)
 		}
 	}
-	b, release, err = n.aloneBucket(name)
+	b, release, err = n.standaloneBucket(name)
 	if err != nil {
 		return "", err
 	}
 	defer release()
-	b.fillAlone()
-	return b.alone, nil
+	b.fillStandalone()
+	return b.standalone, nil
 }
 
-// aloneBucket returns a standalone bucket, which stays standalone until release is called.
-func (n *Node) aloneBucket(name string) (b *bucket, release func(), err error) {
+// standaloneBucket returns a standalone bucket, which stays standalone until release is called.
+func (n *Node) standaloneBucket(name string) (b *bucket, release func(), err error) {
 	if b = n.bucket(name); b == nil {
 		return nil, nil, fmt.Errorf("kvnode: bucket %q: %w", name, mcbp.StatusKeyNotFound)
 	}
 	b.admin.Lock()
-	if b.alone == "" {
+	if b.standalone == "" {
 		b.admin.Unlock()
 		return nil, nil, fmt.Errorf("kvnode: bucket %q: %w", name, ErrManaged)
 	}
@@ -246,20 +245,20 @@ func (n *Node) aloneBucket(name string) (b *bucket, release func(), err error) {
 // [ErrManaged]. An empty name sets the configuration for clients that have not selected a bucket, but only if the node has no such configuration yet.
 // The configuration has epoch 0, so clients treat any configuration from a manager as newer.
 func (n *Node) TellAlone(name string, revision int64, config []byte) error {
-	told := &clusterConfig{revision: revision, json: slices.Clone(config)}
+	reported := &clusterConfig{revision: revision, json: slices.Clone(config)}
 	if name == "" {
-		if !n.config.CompareAndSwap(nil, told) {
+		if !n.config.CompareAndSwap(nil, reported) {
 			return fmt.Errorf("kvnode: %w", ErrManaged)
 		}
 		n.announce(nil)
 		return nil
 	}
-	b, release, err := n.aloneBucket(name)
+	b, release, err := n.standaloneBucket(name)
 	if err != nil {
 		return err
 	}
 	defer release()
-	b.config.Store(told)
+	b.config.Store(reported)
 	n.announce(b)
 	return nil
 }
@@ -280,9 +279,9 @@ func (n *Node) ClusterConfig(bucket string) []byte {
 // Features returns the HELLO features that the node accepts, in ascending order.
 func (n *Node) Features() []mcbp.Feature { return offered.list() }
 
-// fillAlone makes the missing vbuckets active. The node is their only member, so durable writes are possible; it may have
+// fillStandalone makes the missing vbuckets active. The node is their only member, so durable writes are possible; it may have
 // had another name before. The caller holds admin.
-func (b *bucket) fillAlone() {
+func (b *bucket) fillStandalone() {
 	topology := mustMarshal([][]string{{b.member()}})
 	for id := range b.vbs {
 		v := b.vbs[id].Load()
@@ -298,17 +297,17 @@ func (b *bucket) fillAlone() {
 	}
 }
 
-// managed ends standalone mode, because a manager is about to use the bucket. If the bucket never had a document, the manager finds an ordinary new one
+// markManaged ends standalone mode, because a manager is about to use the bucket. If the bucket never had a document, the manager finds an ordinary new one
 // without vbuckets. Any status but success means that the manager has to try again.
-func (b *bucket) managed() mcbp.Status {
+func (b *bucket) markManaged() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	return b.handOver()
 }
 
-// published is like managed, for a manager that publishes the bucket's map. That manager is then also responsible for admitting clients after a restart,
+// markPublished is like markManaged, for a manager that publishes the bucket's map. That manager is then also responsible for admitting clients after a restart,
 // once it has checked that no vbucket has become active elsewhere.
-func (b *bucket) published() mcbp.Status {
+func (b *bucket) markPublished() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	if status := b.handOver(); status != mcbp.StatusSuccess || !b.admitsAtStart {
@@ -326,37 +325,37 @@ func (b *bucket) published() mcbp.Status {
 
 // handOver is called with admin held.
 func (b *bucket) handOver() mcbp.Status {
-	if b.alone == "" {
+	if b.standalone == "" {
 		return mcbp.StatusSuccess
 	}
-	if b.warming() {
+	if b.isWarmingUp() {
 		return mcbp.StatusTemporaryFailure
 	}
-	return b.endAlone(b.clearUnused())
+	return b.endStandalone(b.clearUnused())
 }
 
-// replicated is like managed, for a manager that has started replications.
-func (b *bucket) replicated() mcbp.Status {
+// markReplicated is like markManaged, for a manager that has started replications.
+func (b *bucket) markReplicated() mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	if b.alone == "" {
+	if b.standalone == "" {
 		return mcbp.StatusSuccess
 	}
-	return b.endAlone(false)
+	return b.endStandalone(false)
 }
 
-// offer is like managed, for a manager that wants to create a bucket of this name. It changes nothing if there are documents: the manager may not want
+// offer is like markManaged, for a manager that wants to create a bucket of this name. It changes nothing if there are documents: the manager may not want
 // them.
 func (b *bucket) offer(given map[string]string) mcbp.Status {
 	b.admin.Lock()
 	defer b.admin.Unlock()
-	if b.alone == "" || b.warming() || !b.clearUnused() {
+	if b.standalone == "" || b.isWarmingUp() || !b.clearUnused() {
 		return mcbp.StatusSuccess
 	}
 	if status := b.saveParameters(given); status != mcbp.StatusSuccess {
 		return status
 	}
-	return b.endAlone(true)
+	return b.endStandalone(true)
 }
 
 func (b *bucket) changeSettings(edit func(*storedSettings)) error {
@@ -364,16 +363,16 @@ func (b *bucket) changeSettings(edit func(*storedSettings)) error {
 	return b.flusher.file.ChangeSettings(&s, func() { edit(&s) })
 }
 
-// endAlone records that a manager uses the bucket. The caller holds admin.
-func (b *bucket) endAlone(cleared bool) mcbp.Status {
+// endStandalone records that a manager uses the bucket. The caller holds admin.
+func (b *bucket) endStandalone(cleared bool) mcbp.Status {
 	if b.flusher != nil {
 		if err := b.changeSettings(func(s *storedSettings) { s.Alone = "" }); err != nil {
 			b.node.log.Error("bucket_not_handed_over", "bucket", b.name, "err", err)
-			b.fillAlone()
+			b.fillStandalone()
 			return mcbp.StatusTemporaryFailure
 		}
 	}
-	b.alone = ""
+	b.standalone = ""
 	b.node.mu.Lock()
 	b.node.handedOver[b.name] = true
 	b.node.mu.Unlock()
@@ -398,7 +397,7 @@ func (b *bucket) clearUnused() bool {
 			}
 			v.mu.Unlock()
 			if found {
-				b.fillAlone() // a client has written a document in the meantime
+				b.fillStandalone() // a client has written a document in the meantime
 				return false
 			}
 		}

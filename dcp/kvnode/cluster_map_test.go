@@ -14,17 +14,17 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// startAlone starts a node with a disk that serves a bucket of eight vbuckets without a manager.
-func startAlone(t *testing.T) *kvnode.Node {
+// startStandalone starts a node with a disk that serves a bucket of eight vbuckets without a manager.
+func startStandalone(t *testing.T) *kvnode.Node {
 	t.Helper()
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", User: testUser, Password: testPassword, Dir: t.TempDir(), DiskNoSync: true})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, n.Close()) })
-	serveAlone(t, n)
+	serveStandalone(t, n)
 	return n
 }
 
-func serveAlone(t *testing.T, n *kvnode.Node) (uuid string) {
+func serveStandalone(t *testing.T, n *kvnode.Node) (uuid string) {
 	t.Helper()
 	uuid, err := n.ServeAlone(t.Context(), testBucket, 8)
 	require.NoError(t, err)
@@ -37,8 +37,8 @@ func createPacket() *mcbp.Packet {
 }
 
 func TestAStandaloneNodeServesItsBucketAfterARestart(t *testing.T) {
-	n := startAlone(t)
-	uuid := serveAlone(t, n)
+	n := startStandalone(t)
+	uuid := serveStandalone(t, n)
 	c := login(t, n)
 	for vb := range uint16(8) {
 		c.set(vb, "key", "value")
@@ -46,7 +46,7 @@ func TestAStandaloneNodeServesItsBucketAfterARestart(t *testing.T) {
 	assert.JSONEq(t, `{"alone":true}`, string(c.ok(&mcbp.Packet{Opcode: mcbp.OpGetClusterConfig}).Value()))
 	require.NoError(t, n.Stop())
 	require.NoError(t, n.Restart())
-	assert.Equal(t, uuid, serveAlone(t, n))
+	assert.Equal(t, uuid, serveStandalone(t, n))
 	assert.Equal(t, "value", string(login(t, n).get(7, "key").Value()))
 }
 
@@ -80,7 +80,7 @@ func TestAManagedBucketNeverBecomesStandaloneAgain(t *testing.T) {
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := startAlone(t)
+			n := startStandalone(t)
 			client := login(t, n)
 			client.set(1, "key", "value")
 			c.use(t, n, client)
@@ -120,7 +120,7 @@ func TestAnEmptyStandaloneBucketIsHandedOverEmpty(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := startAlone(t)
+			n := startStandalone(t)
 			c := login(t, n)
 			states, _ := c.stats("vbucket")
 			require.Len(t, states, 8)
@@ -139,10 +139,10 @@ func TestAnInMemoryBucketIsNotRecreatedAfterAHandover(t *testing.T) {
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", User: testUser, Password: testPassword})
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, n.Close()) })
-	serveAlone(t, n)
+	serveStandalone(t, n)
 	n.Kill()
 	require.NoError(t, n.Restart())
-	serveAlone(t, n)
+	serveStandalone(t, n)
 	login(t, n).ok(clusterConfig(testBucket, 1, 1, `{}`))
 	n.Kill()
 	require.NoError(t, n.Restart())
@@ -165,14 +165,14 @@ func TestAStandaloneNodeAcceptsDurableWrites(t *testing.T) {
 	for _, name := range []string{"n0", "renamed"} {
 		n, err := kvnode.Start(kvnode.Options{Name: name, User: testUser, Password: testPassword, Dir: dir, DiskNoSync: true})
 		require.NoError(t, err)
-		serveAlone(t, n)
+		serveStandalone(t, n)
 		assert.Equal(t, mcbp.StatusSuccess, login(t, n, durableFeatures...).do(durably(setPacket(1, "key", "value"), majority, 0)).Status(), name)
 		require.NoError(t, n.Close())
 	}
 }
 
-// announced reads an announcement and returns its bucket, and its epoch and revision in hex.
-func (c *client) announced() (bucket, version string) {
+// readAnnouncement reads an announcement and returns its bucket, and its epoch and revision in hex.
+func (c *client) readAnnouncement() (bucket, version string) {
 	c.t.Helper()
 	f := c.read()
 	require.Equal(c.t, mcbp.MagicServerRequest, f.Magic(), "%v", f)
@@ -192,7 +192,7 @@ func TestClientsAreToldOfANewConfiguration(t *testing.T) {
 	outside.ok(&mcbp.Packet{Opcode: mcbp.OpHello, Value: []byte{0, 0x0c, 0, 0x1f}})
 
 	admin.ok(clusterConfig(testBucket, 1, 5, `{"rev":5}`))
-	bucket, version := c.announced()
+	bucket, version := c.readAnnouncement()
 	assert.Equal(t, testBucket, bucket)
 	assert.Equal(t, "00000000000000010000000000000005", version)
 	c.write((&mcbp.Packet{Magic: mcbp.MagicServerResponse, Opcode: 1}).Frame())
@@ -200,21 +200,21 @@ func TestClientsAreToldOfANewConfiguration(t *testing.T) {
 
 	admin.ok(clusterConfig(testBucket, 1, 5, `{"rev":5}`))
 	admin.ok(clusterConfig(testBucket, 1, 6, `{"rev":6}`))
-	_, version = c.announced()
+	_, version = c.readAnnouncement()
 	assert.Equal(t, "00000000000000010000000000000006", version, "a repeated configuration is not announced")
 
 	admin.ok(clusterConfig("other", 1, 7, `{}`))
-	bucket, version = other.announced()
+	bucket, version = other.readAnnouncement()
 	assert.Equal(t, "other", bucket)
 	assert.Equal(t, "00000000000000010000000000000007", version)
 	admin.ok(clusterConfig("", 1, 8, `{}`))
-	bucket, version = outside.announced()
+	bucket, version = outside.readAnnouncement()
 	assert.Empty(t, bucket)
 	assert.Equal(t, "00000000000000010000000000000008", version)
 
 	fresh := login(t, n, mcbp.FeatureDuplex, mcbp.FeatureClusterMapPushBrief)
 	admin.ok(clusterConfig("other", 1, 9, `{}`))
-	_, version = other.announced()
+	_, version = other.readAnnouncement()
 	assert.Equal(t, "00000000000000010000000000000009", version)
 	for _, quiet := range []*client{silent, c, other, outside, fresh} {
 		quiet.ok(&mcbp.Packet{Opcode: mcbp.OpNoop})
@@ -228,18 +228,18 @@ func TestAnnouncementsAreNegotiated(t *testing.T) {
 	hello := func(features ...byte) string {
 		return hex.EncodeToString(c.ok(&mcbp.Packet{Opcode: mcbp.OpHello, Value: features}).Value())
 	}
-	alone := &mcbp.Packet{Opcode: mcbp.OpHello, Value: []byte{0, 0x1f}}
-	assert.Equal(t, mcbp.StatusInvalid, c.do(alone).Status(), "not without duplex")
+	standalone := &mcbp.Packet{Opcode: mcbp.OpHello, Value: []byte{0, 0x1f}}
+	assert.Equal(t, mcbp.StatusInvalid, c.do(standalone).Status(), "not without duplex")
 	assert.Equal(t, "000c001f", hello(0, 0x1f, 0, 0x0c))
 	admin.ok(clusterConfig(testBucket, 1, 1, `{}`))
-	c.announced()
+	c.readAnnouncement()
 	assert.Equal(t, "000c", hello(0, 0x0c))
 	admin.ok(clusterConfig(testBucket, 1, 2, `{}`))
 	c.ok(&mcbp.Packet{Opcode: mcbp.OpNoop})
 
 	plain := login(t, n)
 	plain.write((&mcbp.Packet{Magic: mcbp.MagicServerResponse, Opcode: 1}).Frame())
-	plain.closed()
+	plain.awaitClosed()
 }
 
 // A DCP connection can be notified too, although another goroutine writes there.
@@ -251,7 +251,7 @@ func TestADCPConnectionIsToldOfANewConfiguration(t *testing.T) {
 	c.write(mcbp.Open{Name: testLink, Flags: mcbp.OpenFlagsReplicaProducer}.Append(nil))
 	require.Equal(t, mcbp.StatusSuccess, c.read().Status())
 	admin.ok(clusterConfig(testBucket, 1, 5, `{"rev":5}`))
-	bucket, _ := c.announced()
+	bucket, _ := c.readAnnouncement()
 	assert.Equal(t, testBucket, bucket)
 	c.write(mcbp.StreamRequest{VBucket: 1, End: 1}.Append(nil))
 	for _, op := range []mcbp.Opcode{mcbp.OpDCPStreamReq, mcbp.OpDCPSnapshotMarker, mcbp.OpDCPMutation, mcbp.OpDCPStreamEnd} {

@@ -33,7 +33,7 @@ func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 	b.admin.Lock()
 	defer b.admin.Unlock()
 	old := b.currentManifest()
-	if why = old.refuses(next, b.node.opts.Version == Version72); why != "" {
+	if why = old.checkSuccessor(next, b.node.opts.Version == Version72); why != "" {
 		return mcbp.StatusManifestAhead, why
 	}
 	if next.uid == old.uid {
@@ -61,7 +61,7 @@ func (b *bucket) changeManifest(text []byte) (status mcbp.Status, why string) {
 // Manifest returns the scopes and collections of a bucket, as JSON. ok is false if there is no such bucket.
 func (n *Node) Manifest(bucket string) (manifest []byte, ok bool) {
 	b := n.bucket(bucket)
-	if b == nil || b.warming() {
+	if b == nil || b.isWarmingUp() {
 		return nil, false
 	}
 	return slices.Clone(b.currentManifest().text), true
@@ -74,7 +74,7 @@ func (n *Node) SetManifest(bucket string, manifest []byte) error {
 	status, why := mcbp.StatusNoBucket, ""
 	switch {
 	case b == nil:
-	case b.warming():
+	case b.isWarmingUp():
 		status = mcbp.StatusTemporaryFailure
 	default:
 		status, why = b.changeManifest(slices.Clone(manifest))
@@ -94,7 +94,7 @@ func (c *conn) setManifest(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	status, why := b.changeManifest(f.Value())
-	return c.explained(c.answer(f, status), why)
+	return c.withReason(c.answer(f, status), why)
 }
 
 // collectionsManifest answers GET_COLLECTIONS_MANIFEST.
@@ -315,9 +315,9 @@ func (m *manifest) complete() {
 	m.text, _ = json.Marshal(out) //nolint:errchkjson // it has only text and numbers
 }
 
-// refuses returns why next must not replace the manifest, or "" if it may. next must be newer, or identical. An id must keep its name and scope, because
+// checkSuccessor returns why next must not replace the manifest, or "" if it may. next must be newer, or identical. An id must keep its name and scope, because
 // vbuckets identify scopes and collections by id. fixedTTL means that a collection's maximum TTL can't change either, as in engine 7.2.
-func (m *manifest) refuses(next *manifest, fixedTTL bool) (why string) {
+func (m *manifest) checkSuccessor(next *manifest, fixedTTL bool) (why string) {
 	switch {
 	case next.uid < m.uid:
 		return fmt.Sprintf("uid %x is older than the present one, %x", next.uid, m.uid)
@@ -748,7 +748,7 @@ func (v *vbucket) purge(collection uint32) {
 	v.items.keep(func(e entry) bool { return !dropped(e) })
 	v.count()
 	if v.bucket.flusher != nil {
-		v.disk.emptied(collection, settings)
+		v.disk.recordCollectionDrop(collection, settings)
 	}
 }
 
@@ -762,8 +762,8 @@ func eventsIn(items []*item) (events []collectionEvent) {
 	return events
 }
 
-// event applies a producer's change of collections.
-func (c *consumer) event(s *passiveStream, m mcbp.SystemEvent) mcbp.Status {
+// handleSystemEvent applies a producer's change of collections.
+func (c *consumer) handleSystemEvent(s *passiveStream, m mcbp.SystemEvent) mcbp.Status {
 	e, ok := receivedEvent(m)
 	if !ok || !c.collections {
 		return mcbp.StatusInvalid

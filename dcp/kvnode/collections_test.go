@@ -67,8 +67,8 @@ func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 	a, b := login(t, nodes[0], mcbp.FeatureCollections), login(t, nodes[1], mcbp.FeatureCollections)
 	a.setVBucket(7, mcbp.VBucketActive)
 	b.setVBucket(7, mcbp.VBucketReplica)
-	a.settled()
-	b.settled()
+	a.awaitSettled()
+	b.awaitSettled()
 	uid, have := 0, []int{}
 	write := func(c *client) {
 		for range random.IntN(20) {
@@ -102,12 +102,12 @@ func TestCollectionsAndRollbacksKeepTheDiskConsistent(t *testing.T) {
 		if chance(2) {
 			r.shutStream(7)
 			if chance(2) {
-				b.settled()
+				b.awaitSettled()
 			}
 			b.setVBucket(7, mcbp.VBucketActive)
 			write(b)
 			if chance(2) {
-				b.settled()
+				b.awaitSettled()
 			}
 			b.setVBucket(7, mcbp.VBucketReplica)
 			write(a)

@@ -51,8 +51,8 @@ type conn struct {
 	// wake tells the pump that there may be something to do.
 	wake chan struct{}
 	// done is closed by close.
-	done chan struct{}
-	news announcements
+	done          chan struct{}
+	announcements announcements
 	// wrote is when the last write started, in Unix nanoseconds.
 	wrote atomic.Int64
 	once  sync.Once
@@ -64,11 +64,11 @@ type conn struct {
 	login    *login
 	features featureSet
 	// asked has details of the current request.
-	asked asked
+	asked framingOptions
 	// sent is the last cluster configuration that the peer got.
 	sent *clusterConfig
 
-	tapped
+	tapState
 }
 
 // dcpEnd is a connection's end of a replication. Safe for concurrent use.
@@ -93,7 +93,7 @@ func newConn(n *Node, socket net.Conn) *conn {
 		out:           newOutbox(),
 		wake:          make(chan struct{}, 1),
 		done:          make(chan struct{}),
-		news:          newAnnouncements(),
+		announcements: newAnnouncements(),
 		authenticated: n.opts.open(),
 	}
 }
@@ -110,7 +110,7 @@ func (c *conn) end() dcpEnd {
 func (c *conn) close() {
 	c.once.Do(func() {
 		close(c.done)
-		underneath(c.socket).Close()
+		rawConn(c.socket).Close()
 		c.out.abandon()
 	})
 }
@@ -118,7 +118,7 @@ func (c *conn) close() {
 // serve is the reader goroutine.
 func (c *conn) serve() {
 	c.openTap()
-	err := c.secure()
+	err := c.handshakeTLS()
 	if err == nil {
 		err = c.read()
 	}
@@ -172,7 +172,7 @@ func (c *conn) read() error {
 		} else if err := c.receive(f); err != nil {
 			return err
 		}
-		c.relieve()
+		c.drainOutbox()
 	}
 }
 
@@ -182,19 +182,19 @@ func (c *conn) handle(f mcbp.Frame) error {
 	case mcbp.MagicRequest, mcbp.MagicFramingRequest:
 		inStream := end != nil && isStreamCommand(f.Opcode())
 		if !inStream {
-			if status := c.examine(f); status != mcbp.StatusSuccess {
+			if status := c.validateRequest(f); status != mcbp.StatusSuccess {
 				c.reply(c.answer(f, status))
 				return nil
 			}
 		}
-		if ok, err := c.permitted(f); !ok {
+		if ok, err := c.authorise(f); !ok {
 			return err
 		}
 		if inStream {
 			return end.handle(f)
 		}
 		c.reply(c.command(f))
-		if ordinary(f.Opcode()) == mcbp.OpQuit {
+		if nonQuietOpcode(f.Opcode()) == mcbp.OpQuit {
 			return errQuit
 		}
 		return nil
@@ -227,8 +227,8 @@ func (c *conn) settle() {
 	c.flush()
 }
 
-// relieve makes sure that the outbox is below its limit before the next request is handled.
-func (c *conn) relieve() {
+// drainOutbox makes sure that the outbox is below its limit before the next request is handled.
+func (c *conn) drainOutbox() {
 	if c.out.len() < outboxLimit {
 		return
 	}
@@ -312,7 +312,7 @@ func (c *conn) reply(p *mcbp.Packet) {
 // answer builds a response to f with a status. NOT_MY_VBUCKET includes the selected bucket's cluster configuration, unless the peer already has it and has
 // asked not to get duplicates. Only the reader may call it.
 func (c *conn) answer(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
-	p := mcbp.Response(f, c.known(f, status))
+	p := mcbp.Response(f, c.compatibleStatus(f, status))
 	b := c.bucket.Load()
 	switch {
 	case b == nil:
@@ -525,8 +525,8 @@ type noopState struct {
 	asked time.Time
 }
 
-// answered handles the answer to a NOOP. An unexpected one is a protocol error.
-func (n *noopState) answered(opaque mcbp.Opaque) error {
+// handleAnswer handles the answer to a NOOP. An unexpected one is a protocol error.
+func (n *noopState) handleAnswer(opaque mcbp.Opaque) error {
 	if n.asked.IsZero() || opaque != hostOpaque(n.counter) {
 		return errStrayAnswer
 	}

@@ -191,38 +191,38 @@ func TestRequestsThatNobodyAnswersAreBounded(t *testing.T) {
 	assert.LessOrEqual(t, len(c.requests), 4)
 }
 
-// again handles each GET many times, and records the largest backlog.
-type again struct {
+// repeatingTap handles each GET many times, and records the largest backlog.
+type repeatingTap struct {
 	times, most int
 	session     *Session
 }
 
-func (a *again) Accepted(s *Session) Tap { a.session = s; return a }
+func (rt *repeatingTap) Accepted(s *Session) Tap { rt.session = s; return rt }
 
-func (a *again) Disk(DiskOp, <-chan struct{}) {}
+func (rt *repeatingTap) Disk(DiskOp, <-chan struct{}) {}
 
-func (a *again) Receive(f mcbp.Frame) error {
+func (rt *repeatingTap) Receive(f mcbp.Frame) error {
 	times := 1
 	if f.Opcode() == mcbp.OpGet {
-		times = a.times
+		times = rt.times
 	}
 	for range times {
-		if err := a.session.Act(f); err != nil {
+		if err := rt.session.Act(f); err != nil {
 			return err
 		}
-		a.most = max(a.most, a.session.c.out.len())
+		rt.most = max(rt.most, rt.session.c.out.len())
 	}
 	return nil
 }
 
-func (a *again) Send(frames []byte) error { return a.session.Write(frames) }
+func (rt *repeatingTap) Send(frames []byte) error { return rt.session.Write(frames) }
 
-func (a *again) Closed() {}
+func (rt *repeatingTap) Closed() {}
 
 // A fault that repeats a frame cannot fill the node's memory with answers.
 func TestAnswersToAFrameThatIsRepeatedAreBounded(t *testing.T) {
 	const times, size = 300, 64 << 10
-	faults := &again{times: times}
+	faults := &repeatingTap{times: times}
 	n, _ := startInside(t, mcbp.VBucketActive, func(o *Options) { o.Faults = faults })
 	r := newFrameReader(say(t, n,
 		(&mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 1, Extras: make([]byte, 8), Key: []byte("k"), Value: make([]byte, size)}).Frame(),

@@ -47,7 +47,7 @@ func (c *consumer) handle(f mcbp.Frame) error {
 		return errShut
 	}
 	if f.IsResponse() {
-		return c.answered(f)
+		return c.handleAnswer(f)
 	}
 	switch f.Opcode() {
 	case mcbp.OpDCPAddStream:
@@ -58,11 +58,11 @@ func (c *consumer) handle(f mcbp.Frame) error {
 	if c.negotiation.buffer > 0 {
 		c.processed += mcbp.FlowControlCost(f)
 	}
-	return c.message(f)
+	return c.handleMessage(f)
 }
 
-// message handles a request from the producer.
-func (c *consumer) message(f mcbp.Frame) error {
+// handleMessage handles a request from the producer.
+func (c *consumer) handleMessage(f mcbp.Frame) error {
 	switch f.Opcode() {
 	case mcbp.OpDCPNoop:
 		c.answer(f, mcbp.StatusSuccess)
@@ -129,18 +129,18 @@ func (c *consumer) forget(s *passiveStream) {
 	delete(c.requests, s.opaque)
 }
 
-// answered handles an answer from the producer.
-func (c *consumer) answered(f mcbp.Frame) error {
+// handleAnswer handles an answer from the producer.
+func (c *consumer) handleAnswer(f mcbp.Frame) error {
 	switch f.Opcode() {
 	case mcbp.OpGetErrorMap, mcbp.OpDCPControl:
-		if !c.negotiation.answered(f.Opaque(), f.Status()) {
+		if !c.negotiation.handleAnswer(f.Opaque(), f.Status()) {
 			return errStrayAnswer
 		}
-		if c.negotiation.finished() && c.acked.IsZero() {
+		if c.negotiation.isFinished() && c.acked.IsZero() {
 			c.acked = time.Now()
 		}
 	case mcbp.OpDCPStreamReq:
-		return c.requestAnswered(f)
+		return c.handleRequestAnswer(f)
 	case mcbp.OpDCPAddStream, mcbp.OpDCPCloseStream:
 		return errStrayAnswer
 	}
@@ -174,7 +174,7 @@ func (c *consumer) step() {
 		c.advertised = c.wanted
 		n.start(c.c.node.opts.Version, c.consumerName, c.wanted)
 	}
-	if n.finished() && c.wanted != c.advertised && n.buffer > 0 {
+	if n.isFinished() && c.wanted != c.advertised && n.buffer > 0 {
 		c.advertised = c.wanted
 		n.resize(c.wanted)
 	}
@@ -217,8 +217,8 @@ func (c *consumer) tick(now time.Time) {
 	}
 }
 
-// resized is called when the consumer's share of the bucket's memory has changed.
-func (c *consumer) resized() {
+// handleResize is called when the consumer's share of the bucket's memory has changed.
+func (c *consumer) handleResize() {
 	buffer := c.b.consumerBuffer()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -333,8 +333,8 @@ func (n *negotiation) resize(buffer uint32) {
 	n.rest = append(n.rest, []setting{bufferSetting(buffer)})
 }
 
-// finished reports whether nothing is left to ask or wait for.
-func (n *negotiation) finished() bool { return n.started && len(n.waiting) == 0 && len(n.rest) == 0 }
+// isFinished reports whether nothing is left to ask or wait for.
+func (n *negotiation) isFinished() bool { return n.started && len(n.waiting) == 0 && len(n.rest) == 0 }
 
 // next returns the requests to send now, with opaques from the counter.
 func (n *negotiation) next(opaque func() mcbp.Opaque) []mcbp.Frame {
@@ -357,8 +357,8 @@ func (n *negotiation) next(opaque func() mcbp.Opaque) []mcbp.Frame {
 	return frames
 }
 
-// answered handles an answer. It returns false if there was no such request.
-func (n *negotiation) answered(opaque mcbp.Opaque, status mcbp.Status) bool {
+// handleAnswer handles an answer. It returns false if there was no such request.
+func (n *negotiation) handleAnswer(opaque mcbp.Opaque, status mcbp.Status) bool {
 	asked, ok := n.waiting[opaque]
 	if !ok {
 		return false
@@ -381,7 +381,7 @@ func (n *negotiation) answered(opaque mcbp.Opaque, status mcbp.Status) bool {
 			n.buffer = uint32(size)
 		}
 	}
-	n.finishedOnce = n.finishedOnce || n.finished()
+	n.finishedOnce = n.finishedOnce || n.isFinished()
 	return true
 }
 
@@ -460,7 +460,7 @@ func (c *consumer) addStream(f mcbp.Frame) error {
 		c.respond(vb, f, status)
 		return nil
 	}
-	if proceed, err := c.received(vb, f); !proceed {
+	if proceed, err := c.interceptReceived(vb, f); !proceed {
 		s.release()
 		return err
 	}
@@ -496,15 +496,15 @@ func (c *consumer) request(s *passiveStream) {
 	c.send(v.id, r.Append(nil))
 }
 
-// requestAnswered handles the producer's answer to a STREAM_REQ. If the stream was closed or cut off meanwhile, its
+// handleRequestAnswer handles the producer's answer to a STREAM_REQ. If the stream was closed or cut off meanwhile, its
 // ADD_STREAM is never answered, as in real engines. The same goes for a stream that another one has replaced: a manager
 // that adds again must not mistake the old answer for the new one.
-func (c *consumer) requestAnswered(f mcbp.Frame) error {
+func (c *consumer) handleRequestAnswer(f mcbp.Frame) error {
 	s := c.requests[f.Opaque()]
 	if s == nil {
 		return errStrayAnswer
 	}
-	if proceed, err := c.received(s.vb.id, f); !proceed {
+	if proceed, err := c.interceptReceived(s.vb.id, f); !proceed {
 		return err
 	}
 	answer, err := mcbp.ParseStreamRequestAnswer(f)
@@ -515,7 +515,7 @@ func (c *consumer) requestAnswered(f mcbp.Frame) error {
 	if s.closed {
 		return nil
 	}
-	switch status := c.accepted(s, answer); status {
+	switch status := c.applyStreamAnswer(s, answer); status {
 	case mcbp.StatusStreamNotFound:
 		c.forget(s)
 	case mcbp.StatusRollback:
@@ -530,10 +530,10 @@ func (c *consumer) requestAnswered(f mcbp.Frame) error {
 	return nil
 }
 
-// accepted applies the answer to the vbucket: it adopts the failover log, or rolls back. It returns the status for the
+// applyStreamAnswer applies the answer to the vbucket: it adopts the failover log, or rolls back. It returns the status for the
 // ADD_STREAM, [mcbp.StatusRollback] to request again, or [mcbp.StatusStreamNotFound] if the stream was cut off. A
 // rollback that changes nothing is returned as an error, because the producer would only repeat it.
-func (c *consumer) accepted(s *passiveStream, answer mcbp.StreamRequestAnswer) mcbp.Status {
+func (c *consumer) applyStreamAnswer(s *passiveStream, answer mcbp.StreamRequestAnswer) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -544,7 +544,7 @@ func (c *consumer) accepted(s *passiveStream, answer mcbp.StreamRequestAnswer) m
 	case mcbp.StatusSuccess:
 		if len(answer.Log) > 0 {
 			v.log = slices.Clone(answer.Log[:min(len(answer.Log), maxFailoverEntries)])
-			v.changed()
+			v.markDirty()
 		}
 		s.acknowledges = c.negotiation.syncWrites
 		v.acknowledge()
@@ -554,7 +554,7 @@ func (c *consumer) accepted(s *passiveStream, answer mcbp.StreamRequestAnswer) m
 		}
 		if answer.Rollback == 0 && len(v.log) > 1 && v.log[0].Seqno == s.start {
 			v.log = slices.Clone(v.log[1:]) // like a real engine, drop an empty branch and ask again
-			v.changed()
+			v.markDirty()
 			break
 		}
 		v.rollback(answer.Rollback)
@@ -572,7 +572,7 @@ func (c *consumer) answerAdd(s *passiveStream, status mcbp.Status) {
 // anyway. If it has already been requested, it is closed, and its ADD_STREAM is never answered.
 func (c *consumer) closeStream(f mcbp.Frame) error {
 	vb := f.VBucket()
-	if proceed, err := c.received(vb, f); !proceed {
+	if proceed, err := c.interceptReceived(vb, f); !proceed {
 		return err
 	}
 	if _, err := mcbp.ParseCloseStream(f); err != nil {
@@ -592,7 +592,7 @@ func (c *consumer) closeStream(f mcbp.Frame) error {
 
 // streamEnd handles the producer's STREAM_END. It is only answered if there is no such stream.
 func (c *consumer) streamEnd(f mcbp.Frame) error {
-	if proceed, err := c.received(f.VBucket(), f); !proceed {
+	if proceed, err := c.interceptReceived(f.VBucket(), f); !proceed {
 		return err
 	}
 	s, status := c.streamOf(f)
@@ -612,7 +612,7 @@ func (c *consumer) streamEnd(f mcbp.Frame) error {
 // setVBucketState applies a takeover's change of state. The history continues under its UUID.
 func (c *consumer) setVBucketState(f mcbp.Frame) error {
 	vb := f.VBucket()
-	if proceed, err := c.received(vb, f); !proceed {
+	if proceed, err := c.interceptReceived(vb, f); !proceed {
 		return err
 	}
 	s, status := c.streamOf(f)
@@ -645,7 +645,7 @@ func (c *consumer) transfer(s *passiveStream, f mcbp.Frame) mcbp.Status {
 // apply applies a message with data. It is answered only if it cannot be applied, or if it completes a snapshot that
 // the producer wants confirmed. A producer that sends more than fits into bucket and buffer loses its connection.
 func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
-	if c.b.overrun() {
+	if c.b.isOverrun() {
 		return errOverrun
 	}
 	status := mcbp.StatusInvalid
@@ -656,33 +656,33 @@ func (c *consumer) apply(s *passiveStream, f mcbp.Frame) error {
 		}
 	case mcbp.OpDCPMutation:
 		if m, err := mcbp.ParseMutation(f); err == nil {
-			status = c.document(s, m.Key, &item{
+			status = c.handleDocument(s, m.Key, &item{
 				value: m.Value, datatype: m.Datatype, cas: m.CAS, seqno: m.BySeqno, rev: m.RevSeqno,
 				flags: m.Flags, expiry: m.Expiration,
 			})
 		}
 	case mcbp.OpDCPSeqnoAdvanced:
 		if m, err := mcbp.ParseSeqnoMessage(f); err == nil {
-			status = s.advanced(m.Seqno)
+			status = s.handleSeqnoAdvance(m.Seqno)
 		}
 	case mcbp.OpDCPSystemEvent:
 		if m, err := mcbp.ParseSystemEvent(f); err == nil {
-			status = c.event(s, m)
+			status = c.handleSystemEvent(s, m)
 		}
 	case mcbp.OpDCPPrepare:
 		if m, err := mcbp.ParsePrepare(f); err == nil {
-			status = c.document(s, m.Key, prepareOf(m))
+			status = c.handleDocument(s, m.Key, prepareOf(m))
 		}
 	case mcbp.OpDCPCommit, mcbp.OpDCPAbort:
 		if m, err := mcbp.ParseCompletion(f); err == nil {
-			status = c.completion(s, m)
+			status = c.handleCompletion(s, m)
 		}
 		if status == mcbp.StatusKeyNotFound {
 			return errNoPrepare
 		}
 	case mcbp.OpDCPDeletion, mcbp.OpDCPExpiration:
 		if m, err := mcbp.ParseDeletion(f); err == nil {
-			status = c.document(s, m.Key, &item{
+			status = c.handleDocument(s, m.Key, &item{
 				value: m.Value, datatype: m.Datatype, cas: m.CAS, seqno: m.BySeqno, rev: m.RevSeqno,
 				deleted: true, expired: m.Version == mcbp.DeletionByExpiry, deleteTime: m.DeleteTime,
 			})
@@ -715,7 +715,7 @@ func (s *passiveStream) marker(m mcbp.SnapshotMarker) mcbp.Status {
 		v.snapStart = v.high
 	}
 	v.snapEnd, v.snapCompleted = m.End, m.HighCompleted
-	v.durability.receiving(m)
+	v.durability.recordSnapshot(m)
 	s.last = v.high
 	s.confirm, s.ackAt = m.Flags&mcbp.SnapshotAck != 0, m.End
 	return mcbp.StatusSuccess
@@ -730,8 +730,8 @@ func (c *consumer) documentKey(v *vbucket, wire []byte) (string, mcbp.Status) {
 	return key, status
 }
 
-// document stores a version as the producer has it. As in engines, a maximum TTL applies again.
-func (c *consumer) document(s *passiveStream, wire []byte, it *item) mcbp.Status {
+// handleDocument stores a version as the producer has it. As in engines, a maximum TTL applies again.
+func (c *consumer) handleDocument(s *passiveStream, wire []byte, it *item) mcbp.Status {
 	key, status := c.documentKey(s.vb, wire)
 	if status != mcbp.StatusSuccess {
 		return status
@@ -756,8 +756,8 @@ func (c *consumer) document(s *passiveStream, wire []byte, it *item) mcbp.Status
 	return mcbp.StatusSuccess
 }
 
-// advanced handles a seqno without data for this copy.
-func (s *passiveStream) advanced(seqno uint64) mcbp.Status {
+// handleSeqnoAdvance handles a seqno without data for this copy.
+func (s *passiveStream) handleSeqnoAdvance(seqno uint64) mcbp.Status {
 	v := s.vb
 	v.mu.Lock()
 	defer v.mu.Unlock()

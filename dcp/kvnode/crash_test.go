@@ -79,7 +79,7 @@ func claims(t testing.TB, n *kvnode.Node, vb uint16) (upTo uint64) {
 	defer c.socket.Close()
 	add := mcbp.AddStream{VBucket: vb, Opaque: mcbp.Opaque{0xff, 0, 1, 0xff}}.Append(nil)
 	c.write(add)
-	for deadline := time.Now().Add(patience); ; {
+	for deadline := time.Now().Add(testTimeout); ; {
 		switch f := c.read(); f.Opcode() {
 		case mcbp.OpDCPStreamReq:
 			request := parsed(t, mcbp.ParseStreamRequest, f)
@@ -133,8 +133,8 @@ func agrees(t testing.TB, what string, a, b copyOf) {
 			if mine.seqno > upTo {
 				continue
 			}
-			theirs, there := pair[1].docs[key]
-			require.Truef(t, there, "%s: %q of seqno %d is missing, common up to %d\n%+v\n%+v", what, key, mine.seqno, upTo, a, b)
+			theirs, present := pair[1].docs[key]
+			require.Truef(t, present, "%s: %q of seqno %d is missing, common up to %d\n%+v\n%+v", what, key, mine.seqno, upTo, a, b)
 			if theirs.seqno <= upTo {
 				require.Equalf(t, mine, theirs, "%s: %q differs, common up to %d\n%+v\n%+v", what, key, upTo, a, b)
 			}
@@ -142,8 +142,8 @@ func agrees(t testing.TB, what string, a, b copyOf) {
 	}
 }
 
-// crashing is a cluster that is taken down again and again. Vbucket i has an active and two replicas.
-type crashing struct {
+// crashCluster is a cluster that is taken down again and again. Vbucket i has an active and two replicas.
+type crashCluster struct {
 	t      *testing.T
 	rng    *rand.Rand
 	nodes  []*kvnode.Node
@@ -151,12 +151,12 @@ type crashing struct {
 	// acked and durable are what each vbucket's writer knows: the acknowledged versions, and those before a
 	// SEQNO_PERSISTENCE.
 	acked, durable []map[string]version
-	// hopes records the attempts of each vbucket's durable writers. kept selects the attempts that must survive once everything is reconnected, and what describes the fault.
-	hopes  [][]hopes
-	kept   []func(attempt) bool
-	what   []string
-	fault  atomic.Value
-	cycles int
+	// attemptLog records the attempts of each vbucket's durable writers. kept selects the attempts that must survive once everything is reconnected, and what describes the fault.
+	attemptLog [][]attemptLog
+	kept       []func(attempt) bool
+	what       []string
+	fault      atomic.Value
+	cycles     int
 
 	relays                 []*relay
 	lost, rolled, promoted int
@@ -164,43 +164,43 @@ type crashing struct {
 
 const crashKeys = 12
 
-func (k *crashing) vbuckets() []int { return []int{0, 1, 2, 3} }
+func (cc *crashCluster) vbuckets() []int { return []int{0, 1, 2, 3} }
 
 // crashRates are the speeds of a fast disk, of slow ones, and of one that hangs.
 var crashRates = []int64{0, 0, 4 << 20, 300 << 10, kvnode.DiskStalled}
 
 // connect replicates every active to the two other nodes, waits until all copies are equal, and looks for lost durable
 // writes.
-func (k *crashing) connect() {
-	t := k.t
-	for _, n := range k.nodes {
+func (cc *crashCluster) connect() {
+	t := cc.t
+	for _, n := range cc.nodes {
 		n.SetDiskRate(0)
 	}
-	for from, producer := range k.nodes {
-		for to, consumer := range k.nodes {
+	for from, producer := range cc.nodes {
+		for to, consumer := range cc.nodes {
 			var r *relay
-			for _, vb := range k.vbuckets() {
-				if from == to || k.active[vb] != from {
+			for _, vb := range cc.vbuckets() {
+				if from == to || cc.active[vb] != from {
 					continue
 				}
 				if r == nil {
 					r = join(t, producer, consumer, fmt.Sprintf("replication:n%d->n%d:default", from, to))
-					k.relays = append(k.relays, r)
+					cc.relays = append(cc.relays, r)
 				}
 				r.open(uint16(vb), 0)
 			}
 			if r != nil {
-				k.rolled += len(rollbacks(r))
+				cc.rolled += len(rollbacks(r))
 			}
 		}
 	}
-	admins := make([]*client, len(k.nodes))
-	for i, n := range k.nodes {
+	admins := make([]*client, len(cc.nodes))
+	for i, n := range cc.nodes {
 		admins[i] = login(t, n)
 		defer admins[i].socket.Close()
 	}
-	for _, vb := range k.vbuckets() {
-		k.decided(vb)
+	for _, vb := range cc.vbuckets() {
+		cc.awaitDecided(vb)
 		eventually(t, "copies are the same", func() bool {
 			var all []string
 			for _, c := range admins {
@@ -210,18 +210,18 @@ func (k *crashing) connect() {
 			return all[0] == all[1] && all[1] == all[2]
 		})
 	}
-	onDisk := k.rng.IntN(2) == 0
+	onDisk := cc.rng.IntN(2) == 0
 	if onDisk {
 		for _, c := range admins {
-			c.settled()
+			c.awaitSettled()
 		}
 	}
-	for _, vb := range k.vbuckets() {
-		k.verify(vb, onDisk)
+	for _, vb := range cc.vbuckets() {
+		cc.verify(vb, onDisk)
 	}
 }
 
-func rollbacks(r *relay) (list []seen) {
+func rollbacks(r *relay) (list []relayedFrame) {
 	for _, s := range r.frames(0) {
 		if s.frame.Opcode() == mcbp.OpDCPStreamReq && s.frame.IsResponse() && s.frame.Status() == mcbp.StatusRollback {
 			list = append(list, s)
@@ -231,8 +231,8 @@ func rollbacks(r *relay) (list []seen) {
 }
 
 // writer writes to a vbucket until its node goes down, and records what was acknowledged.
-func (k *crashing) writer(vb int, rng *rand.Rand, c *client, ops *atomic.Int64) {
-	acked, durable := k.acked[vb], k.durable[vb]
+func (cc *crashCluster) writer(vb int, rng *rand.Rand, c *client, ops *atomic.Int64) {
+	acked, durable := cc.acked[vb], cc.durable[vb]
 	request := func(p *mcbp.Packet) (mcbp.Frame, bool) {
 		p.VBucket = uint16(vb)
 		if _, err := c.socket.Write(p.Frame()); err != nil {
@@ -270,143 +270,143 @@ func (k *crashing) writer(vb int, rng *rand.Rand, c *client, ops *atomic.Int64) 
 	}
 }
 
-// writeAlone lets actives write before their replicas are back. If they have lost something, they reuse its seqnos for
+// writeWithoutReplicas lets actives write before their replicas are back. If they have lost something, they reuse its seqnos for
 // other documents, and replicas that still have the old ones must not confuse the two.
-func (k *crashing) writeAlone() {
-	for _, vb := range k.vbuckets() {
-		c := login(k.t, k.nodes[k.active[vb]], mcbp.FeatureMutationSeqno)
-		for range k.rng.IntN(3) * 10 {
-			key := fmt.Sprintf("key-%d", k.rng.IntN(crashKeys))
-			v := version{value: fmt.Sprintf("alone-%d", k.rng.Uint64())}
+func (cc *crashCluster) writeWithoutReplicas() {
+	for _, vb := range cc.vbuckets() {
+		c := login(cc.t, cc.nodes[cc.active[vb]], mcbp.FeatureMutationSeqno)
+		for range cc.rng.IntN(3) * 10 {
+			key := fmt.Sprintf("key-%d", cc.rng.IntN(crashKeys))
+			v := version{value: fmt.Sprintf("alone-%d", cc.rng.Uint64())}
 			f := c.set(uint16(vb), key, v.value)
 			v.cas, v.seqno = f.CAS(), binary.BigEndian.Uint64(f.Extras()[8:])
-			k.acked[vb][key] = v
+			cc.acked[vb][key] = v
 		}
 		c.socket.Close()
 	}
 }
 
 // cycle writes, takes some nodes down meanwhile, brings them back, and compares.
-func (k *crashing) cycle() {
-	t := k.t
-	k.cycles++
-	k.writeAlone()
-	k.connect()
-	for _, n := range k.nodes {
-		n.SetDiskRate(crashRates[k.rng.IntN(len(crashRates))])
+func (cc *crashCluster) cycle() {
+	t := cc.t
+	cc.cycles++
+	cc.writeWithoutReplicas()
+	cc.connect()
+	for _, n := range cc.nodes {
+		n.SetDiskRate(crashRates[cc.rng.IntN(len(crashRates))])
 	}
 	var ops atomic.Int64
 	var writers sync.WaitGroup
 	var clients []*client
-	for _, vb := range k.vbuckets() {
-		c := login(t, k.nodes[k.active[vb]], append(replicationFeatures, mcbp.FeatureMutationSeqno)...)
+	for _, vb := range cc.vbuckets() {
+		c := login(t, cc.nodes[cc.active[vb]], append(replicationFeatures, mcbp.FeatureMutationSeqno)...)
 		clients = append(clients, c)
-		rng := rand.New(rand.NewPCG(k.rng.Uint64(), 0))
-		writers.Go(func() { k.writer(vb, rng, c, &ops) })
-		for w, h := range k.hopes[vb] {
-			c := login(t, k.nodes[k.active[vb]], append(replicationFeatures, durableFeatures...)...)
+		rng := rand.New(rand.NewPCG(cc.rng.Uint64(), 0))
+		writers.Go(func() { cc.writer(vb, rng, c, &ops) })
+		for w, h := range cc.attemptLog[vb] {
+			c := login(t, cc.nodes[cc.active[vb]], append(replicationFeatures, durableFeatures...)...)
 			clients = append(clients, c)
-			rng, keys := rand.New(rand.NewPCG(k.rng.Uint64(), 0)), []string{}
+			rng, keys := rand.New(rand.NewPCG(cc.rng.Uint64(), 0)), []string{}
 			for i := range durableKeys {
 				keys = append(keys, durableKey(w, i))
 			}
-			writers.Go(func() { k.durableWriter(vb, h, keys, rng, c, &ops) })
+			writers.Go(func() { cc.durableWriter(vb, h, keys, rng, c, &ops) })
 		}
 	}
-	until := 1 + k.rng.Int64N(200)
+	until := 1 + cc.rng.Int64N(200)
 	eventually(t, "documents are written", func() bool { return ops.Load() >= until })
 
-	how := make([]string, len(k.nodes))
-	victims := k.rng.Perm(len(k.nodes))[:1+k.rng.IntN(len(k.nodes))]
+	how := make([]string, len(cc.nodes))
+	victims := cc.rng.Perm(len(cc.nodes))[:1+cc.rng.IntN(len(cc.nodes))]
 	for _, i := range victims {
-		if how[i] = "killed"; k.rng.IntN(5) == 0 {
+		if how[i] = "killed"; cc.rng.IntN(5) == 0 {
 			how[i] = "stopped"
 		}
 		if how[i] == "stopped" {
-			require.NoError(t, k.nodes[i].Stop())
+			require.NoError(t, cc.nodes[i].Stop())
 		} else {
-			k.nodes[i].Kill()
+			cc.nodes[i].Kill()
 		}
 	}
 	for _, c := range clients {
 		c.socket.Close()
 	}
 	writers.Wait()
-	for _, r := range k.relays {
+	for _, r := range cc.relays {
 		r.close()
 	}
-	k.relays = nil
-	require.Nil(t, k.fault.Load())
+	cc.relays = nil
+	require.Nil(t, cc.fault.Load())
 	for _, i := range victims {
-		require.NoError(t, k.nodes[i].Restart())
-		k.nodes[i].SetDiskRate(0)
-		require.NoError(t, k.nodes[i].Warm(t.Context()))
+		require.NoError(t, cc.nodes[i].Restart())
+		cc.nodes[i].SetDiskRate(0)
+		require.NoError(t, cc.nodes[i].Warm(t.Context()))
 	}
-	for _, vb := range k.vbuckets() {
-		k.compare(vb, how)
+	for _, vb := range cc.vbuckets() {
+		cc.compare(vb, how)
 	}
 }
 
 // compare looks for lost data, and for copies that differ although they claim the same history. Sometimes it then fails
 // the active over to the copy with the most prepares.
-func (k *crashing) compare(vb int, how []string) {
-	t := k.t
-	copies := make([]copyOf, len(k.nodes))
-	for i, n := range k.nodes {
+func (cc *crashCluster) compare(vb int, how []string) {
+	t := cc.t
+	copies := make([]copyOf, len(cc.nodes))
+	for i, n := range cc.nodes {
 		claimed := uint64(math.MaxUint64)
-		if i != k.active[vb] {
+		if i != cc.active[vb] {
 			claimed = claims(t, n, uint16(vb))
 		}
 		copies[i] = dump(t, n, uint16(vb))
 		copies[i].high = min(copies[i].high, claimed)
 	}
-	what := fmt.Sprintf("vbucket %d, active on n%d, %q", vb, k.active[vb], how)
+	what := fmt.Sprintf("vbucket %d, active on n%d, %q", vb, cc.active[vb], how)
 	for i := range copies {
 		for j := range i {
 			agrees(t, fmt.Sprintf("%s, n%d and n%d", what, i, j), copies[i], copies[j])
 		}
 	}
-	active := copies[k.active[vb]]
-	kept := k.acked[vb]
-	if how[k.active[vb]] == "killed" {
-		kept = k.durable[vb]
-		for key, v := range k.acked[vb] {
+	active := copies[cc.active[vb]]
+	kept := cc.acked[vb]
+	if how[cc.active[vb]] == "killed" {
+		kept = cc.durable[vb]
+		for key, v := range cc.acked[vb] {
 			if active.docs[key].seqno < v.seqno {
-				k.lost++
+				cc.lost++
 			}
 		}
 	}
 	for key, v := range kept {
-		now, there := active.docs[key]
-		require.Truef(t, there, "%s: %q is lost", what, key)
+		now, present := active.docs[key]
+		require.Truef(t, present, "%s: %q is lost", what, key)
 		require.GreaterOrEqualf(t, now.seqno, v.seqno, "%s: %q is an older version", what, key)
 		if now.seqno == v.seqno {
 			require.Equalf(t, v, now, "%s: %q is another document", what, key)
 		}
 	}
-	if how[k.active[vb]] != "" {
-		k.acked[vb], k.durable[vb] = maps.Clone(active.docs), maps.Clone(active.docs) // everything that a restart finds is on disk
+	if how[cc.active[vb]] != "" {
+		cc.acked[vb], cc.durable[vb] = maps.Clone(active.docs), maps.Clone(active.docs) // everything that a restart finds is on disk
 	}
-	old, next := k.active[vb], k.active[vb]
-	if k.rng.IntN(4) == 0 || how[old] == "killed" && k.rng.IntN(2) == 0 {
-		next = k.best(vb)
+	old, next := cc.active[vb], cc.active[vb]
+	if cc.rng.IntN(4) == 0 || how[old] == "killed" && cc.rng.IntN(2) == 0 {
+		next = cc.best(vb)
 	}
-	k.what[vb], k.kept[vb] = fmt.Sprintf("%s, then on n%d", what, next), k.keeps(old, next, how)
+	cc.what[vb], cc.kept[vb] = fmt.Sprintf("%s, then on n%d", what, next), cc.keeps(old, next, how)
 	if next == old {
 		return
 	}
-	k.promoted++
-	k.active[vb] = next
-	demoted, promoted := login(t, k.nodes[old]), login(t, k.nodes[next], mcbp.FeatureJSON)
+	cc.promoted++
+	cc.active[vb] = next
+	demoted, promoted := login(t, cc.nodes[old]), login(t, cc.nodes[next], mcbp.FeatureJSON)
 	defer demoted.socket.Close()
 	defer promoted.socket.Close()
 	demoted.setVBucket(uint16(vb), mcbp.VBucketReplica)
-	promoted.topology(uint16(vb), k.chains(next))
+	promoted.topology(uint16(vb), cc.chains(next))
 	for i, c := range map[int]*client{old: demoted, next: promoted} {
-		k.nodes[i].SetDiskRate(0)
-		c.settled()
+		cc.nodes[i].SetDiskRate(0)
+		c.awaitSettled()
 	}
-	k.acked[vb], k.durable[vb] = maps.Clone(copies[next].docs), map[string]version{}
+	cc.acked[vb], cc.durable[vb] = maps.Clone(copies[next].docs), map[string]version{}
 }
 
 // Nodes that are killed at any moment lose nothing that they reported as persisted, nor what a durable write's level
@@ -414,43 +414,43 @@ func (k *crashing) compare(vb int, how []string) {
 func TestCrashes(t *testing.T) {
 	long.Only(t)
 	seed := seeds.First()
-	k := &crashing{t: t, rng: rand.New(rand.NewPCG(seed, 0))}
+	cc := &crashCluster{t: t, rng: rand.New(rand.NewPCG(seed, 0))}
 	for i := range 3 {
 		n := startNode(t, fmt.Sprintf("n%d", i), func(o *kvnode.Options) {
 			o.Dir, o.DiskNoSync, o.PersistenceTimeout = t.TempDir(), true, 50*time.Millisecond
 		})
-		k.nodes = append(k.nodes, n)
+		cc.nodes = append(cc.nodes, n)
 	}
-	for _, vb := range k.vbuckets() {
-		k.active = append(k.active, vb%len(k.nodes))
-		k.acked, k.durable = append(k.acked, map[string]version{}), append(k.durable, map[string]version{})
-		k.kept, k.what = append(k.kept, nil), append(k.what, "")
-		k.hopes = append(k.hopes, nil)
+	for _, vb := range cc.vbuckets() {
+		cc.active = append(cc.active, vb%len(cc.nodes))
+		cc.acked, cc.durable = append(cc.acked, map[string]version{}), append(cc.durable, map[string]version{})
+		cc.kept, cc.what = append(cc.kept, nil), append(cc.what, "")
+		cc.attemptLog = append(cc.attemptLog, nil)
 		for w := range durableWriters {
-			h := hopes{}
+			h := attemptLog{}
 			for i := range durableKeys {
 				h[durableKey(w, i)] = []attempt{{deleted: true, level: onEveryDisk}}
 			}
-			k.hopes[vb] = append(k.hopes[vb], h)
+			cc.attemptLog[vb] = append(cc.attemptLog[vb], h)
 		}
-		for i, n := range k.nodes {
+		for i, n := range cc.nodes {
 			c := login(t, n, mcbp.FeatureJSON)
-			if i == k.active[vb] {
-				c.topology(uint16(vb), k.chains(i))
+			if i == cc.active[vb] {
+				c.topology(uint16(vb), cc.chains(i))
 			} else {
 				c.setVBucket(uint16(vb), mcbp.VBucketReplica)
 			}
-			c.settled() // otherwise a copy that has not reached the disk would be gone
+			c.awaitSettled() // otherwise a copy that has not reached the disk would be gone
 			c.socket.Close()
 		}
 	}
 	for range *crashes {
-		k.cycle()
+		cc.cycle()
 	}
-	k.writeAlone()
-	k.connect()
+	cc.writeWithoutReplicas()
+	cc.connect()
 	t.Logf("%d acknowledged writes that were not on disk were lost, %d streams began with a rollback, %d replicas were promoted",
-		k.lost, k.rolled, k.promoted)
+		cc.lost, cc.rolled, cc.promoted)
 }
 
 // Durable writers of TestCrashes: who writes what, what each level promises when nodes are killed, and which copy
@@ -469,8 +469,8 @@ type attempt struct {
 // onEveryDisk is the level of attempts that are on the disk of every copy.
 const onEveryDisk mcbp.DurabilityLevel = 0xff
 
-// hopes has the attempts for each key since everything was on every disk, oldest first. The first entry is the version at that time.
-type hopes map[string][]attempt
+// attemptLog has the attempts for each key since everything was on every disk, oldest first. The first entry is the version at that time.
+type attemptLog map[string][]attempt
 
 const (
 	durableWriters = 2
@@ -480,9 +480,9 @@ const (
 func durableKey(writer, key int) string { return fmt.Sprintf("durable-%d-%d", writer, key) }
 
 // chains is a topology with the given node first.
-func (k *crashing) chains(active int) string {
-	names := []string{k.nodes[active].Name()}
-	for i, n := range k.nodes {
+func (cc *crashCluster) chains(active int) string {
+	names := []string{cc.nodes[active].Name()}
+	for i, n := range cc.nodes {
 		if i != active {
 			names = append(names, n.Name())
 		}
@@ -492,10 +492,10 @@ func (k *crashing) chains(active int) string {
 
 // durableWriter writes durably to a vbucket until its node goes down. An attempt without an answer, or with an
 // ambiguous one, may have succeeded.
-func (k *crashing) durableWriter(vb int, h hopes, keys []string, rng *rand.Rand, c *client, ops *atomic.Int64) {
+func (cc *crashCluster) durableWriter(vb int, h attemptLog, keys []string, rng *rand.Rand, c *client, ops *atomic.Int64) {
 	for {
 		key := keys[rng.IntN(len(keys))]
-		a := attempt{value: fmt.Sprint(rng.Uint64()), level: mcbp.DurabilityLevel(1 + rng.IntN(3)), cycle: k.cycles}
+		a := attempt{value: fmt.Sprint(rng.Uint64()), level: mcbp.DurabilityLevel(1 + rng.IntN(3)), cycle: cc.cycles}
 		p := setPacket(uint16(vb), "\x00"+key, a.value)
 		if a.deleted = rng.IntN(6) == 0; a.deleted {
 			p, a.value = &mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: uint16(vb), Key: []byte("\x00" + key)}, ""
@@ -517,7 +517,7 @@ func (k *crashing) durableWriter(vb int, h hopes, keys []string, rng *rand.Rand,
 		case mcbp.StatusSyncWriteInProgress, mcbp.StatusKeyNotFound, mcbp.StatusTemporaryFailure:
 			h[key] = h[key][:len(h[key])-1]
 		default:
-			k.fault.CompareAndSwap(nil, fmt.Sprintf("vbucket %d: a durable write is answered with %v", vb, f.Status()))
+			cc.fault.CompareAndSwap(nil, fmt.Sprintf("vbucket %d: a durable write is answered with %v", vb, f.Status()))
 			return
 		}
 		ops.Add(1)
@@ -536,15 +536,15 @@ func possible(list []attempt, kept func(attempt) bool) []attempt {
 
 // keeps decides which attempts the levels guarantee when a vbucket's active changes from old to next, and nodes have
 // gone down as how says. A killed node loses its memory, but keeps its disk. An active has on
-// disk what it acknowledged as persisted there; other copies may have started from nothing in an earlier cycle.
-func (k *crashing) keeps(old, next int, how []string) func(attempt) bool {
+// disk what it acknowledged as persisted there; other copies may have started from scratch in an earlier cycle.
+func (cc *crashCluster) keeps(old, next int, how []string) func(attempt) bool {
 	killed := 0
 	for i := range how {
 		if i != old && how[i] == "killed" {
 			killed++
 		}
 	}
-	cycle := k.cycles
+	cycle := cc.cycles
 	return func(a attempt) bool {
 		if next == old {
 			return how[old] != "killed" || a.level != mcbp.DurabilityMajority
@@ -554,15 +554,15 @@ func (k *crashing) keeps(old, next int, how []string) func(attempt) bool {
 }
 
 // best is the copy, apart from the active, with the most prepares.
-func (k *crashing) best(vb int) (at int) {
+func (cc *crashCluster) best(vb int) (at int) {
 	var most uint64
 	at = -1
-	for i, n := range k.nodes {
-		if i == k.active[vb] {
+	for i, n := range cc.nodes {
+		if i == cc.active[vb] {
 			continue
 		}
-		c := login(k.t, n)
-		if has := statUint(k.t, c, "vbucket-seqno", uint16(vb), "high_prepared_seqno"); at < 0 || has > most {
+		c := login(cc.t, n)
+		if has := statUint(cc.t, c, "vbucket-seqno", uint16(vb), "high_prepared_seqno"); at < 0 || has > most {
 			at, most = i, has
 		}
 		c.socket.Close()
@@ -570,14 +570,14 @@ func (k *crashing) best(vb int) (at int) {
 	return at
 }
 
-// decided waits until a vbucket has no undecided durable writes: the active commits those that it found once its
+// awaitDecided waits until a vbucket has no undecided durable writes: the active commits those that it found once its
 // replicas are back.
-func (k *crashing) decided(vb int) {
-	c := login(k.t, k.nodes[k.active[vb]])
+func (cc *crashCluster) awaitDecided(vb int) {
+	c := login(cc.t, cc.nodes[cc.active[vb]])
 	defer c.socket.Close()
-	for _, h := range k.hopes[vb] {
+	for _, h := range cc.attemptLog[vb] {
 		for key := range h {
-			eventually(k.t, "a durable write has ended", func() bool {
+			eventually(cc.t, "a durable write has ended", func() bool {
 				return c.get(uint16(vb), key).Status() != mcbp.StatusSyncWriteRecommitInProgress
 			})
 		}
@@ -585,21 +585,21 @@ func (k *crashing) decided(vb int) {
 }
 
 // verify looks for lost durable writes once all copies are equal. With onDisk, everything is on every disk, so the current data must survive.
-func (k *crashing) verify(vb int, onDisk bool) {
-	c := login(k.t, k.nodes[k.active[vb]])
+func (cc *crashCluster) verify(vb int, onDisk bool) {
+	c := login(cc.t, cc.nodes[cc.active[vb]])
 	defer c.socket.Close()
-	for _, h := range k.hopes[vb] {
+	for _, h := range cc.attemptLog[vb] {
 		for key, list := range h {
 			now := attempt{level: onEveryDisk, deleted: true}
 			if f := c.get(uint16(vb), key); f.Status() == mcbp.StatusSuccess {
 				now.value, now.deleted = string(f.Value()), false
 			} else {
-				require.Equal(k.t, mcbp.StatusKeyNotFound, f.Status())
+				require.Equal(cc.t, mcbp.StatusKeyNotFound, f.Status())
 			}
-			may := possible(list, k.kept[vb])
-			is := slices.IndexFunc(may, func(a attempt) bool { return a.value == now.value && a.deleted == now.deleted })
-			require.GreaterOrEqualf(k.t, is, 0, "%s: %q is %+v, which is none of %+v\nof %+v", k.what[vb], key, now, may, list)
-			for i := is + 1; i < len(may); i++ {
+			may := possible(list, cc.kept[vb])
+			index := slices.IndexFunc(may, func(a attempt) bool { return a.value == now.value && a.deleted == now.deleted })
+			require.GreaterOrEqualf(cc.t, index, 0, "%s: %q is %+v, which is none of %+v\nof %+v", cc.what[vb], key, now, may, list)
+			for i := index + 1; i < len(may); i++ {
 				may[i].acked = may[i].acked && may[i].deleted && now.deleted // lost, as its level allows; the attempts of deletions are indistinguishable
 			}
 			if onDisk {

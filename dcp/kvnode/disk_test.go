@@ -49,9 +49,9 @@ func (c *client) persist(vb uint16, seqno uint64) mcbp.Status {
 	return c.do(&mcbp.Packet{Opcode: mcbp.OpSeqnoPersistence, VBucket: vb, Extras: binary.BigEndian.AppendUint64(nil, seqno)}).Status()
 }
 
-// settled waits until everything about a copy is on disk, including state and failover log: a deletion with async=0
+// awaitSettled waits until everything about a copy is on disk, including state and failover log: a deletion with async=0
 // waits for all earlier changes.
-func (c *client) settled() {
+func (c *client) awaitSettled() {
 	c.t.Helper()
 	eventually(c.t, "all is on disk", func() bool {
 		c.setVBucket(1023, mcbp.VBucketDead)
@@ -104,7 +104,7 @@ func TestAKillLosesWhatIsNotOnDisk(t *testing.T) {
 	c.set(7, "k4", "v")
 	c.setVBucket(8, mcbp.VBucketActive)
 	n.Kill()
-	c.closed()
+	c.awaitClosed()
 	n.SetDiskRate(0)
 
 	c = restart(t, n)
@@ -126,7 +126,7 @@ func TestAKillLosesWhatIsNotOnDisk(t *testing.T) {
 	newer := c.set(7, "k2", "v")
 	assert.Greater(t, newer.CAS(), first.CAS())
 
-	c.settled()
+	c.awaitSettled()
 	n.Kill()
 	c = restart(t, n)
 	assert.Equal(t, after, c.failoverLog(7)[1:], "the entry of the first restart has come to the disk")
@@ -164,16 +164,16 @@ func TestStatesReachTheDisk(t *testing.T) {
 	p := pairWith(t, onDisks(t), 5, 6, 7)
 	p.a.set(6, "k", "v")
 	p.a.set(7, "k", "v")
-	p.a.settled()
-	p.b.settled()
+	p.a.awaitSettled()
+	p.b.awaitSettled()
 	p.r.open(5, 0)
 	at := p.r.position()
 	p.r.open(7, mcbp.StreamFlagTakeover)
 	p.r.await("the takeover's end", at, isRequest(mcbp.OpDCPStreamEnd, 7))
 	login(t, p.n0, mcbp.FeatureJSON).topology(6, `[["n0","n1"]]`)
 	logs := [][]mcbp.FailoverEntry{p.a.failoverLog(5), p.a.failoverLog(6), p.a.failoverLog(7)}
-	p.a.settled()
-	p.b.settled()
+	p.a.awaitSettled()
+	p.b.awaitSettled()
 	p.n0.Kill()
 	p.n1.Kill()
 	p.a, p.b = restart(t, p.n0), restart(t, p.n1)
@@ -231,8 +231,8 @@ func TestAllBucketsSurviveARestart(t *testing.T) {
 
 // After a restart, data counts towards the quota as before, and expires when it would have.
 func TestMemoryAccountingSurvivesARestart(t *testing.T) {
-	h := newHand()
-	n := startNode(t, "n0", onDisks(t), h.set)
+	mc := newHand()
+	n := startNode(t, "n0", onDisks(t), mc.set)
 	c := login(t, n)
 	c.smallBucket(10_000)
 	c.setVBucket(7, mcbp.VBucketActive)
@@ -243,7 +243,7 @@ func TestMemoryAccountingSurvivesARestart(t *testing.T) {
 	c.choose("small")
 	assert.Equal(t, mcbp.StatusTemporaryFailure, c.do(documentOf("other", 300)).Status())
 	assert.Equal(t, mcbp.StatusNoMemory, c.do(documentOf("other", 1000)).Status())
-	h.unix.Add(3600)
+	mc.unix.Add(3600)
 	eventually(t, "the pager has come by", func() bool { return statUint(t, c, "vbucket-seqno", 7, "high_seqno") == 3 })
 	assert.Equal(t, "1", c.stat("vbucket-details", 7, "num_items"))
 }
@@ -255,7 +255,7 @@ func TestANodeThatIsDownKeepsItsPort(t *testing.T) {
 	require.ErrorIs(t, n.Restart(), kvnode.ErrRunning)
 	require.ErrorIs(t, n.Wipe(), kvnode.ErrRunning)
 	n.Kill()
-	c.closed()
+	c.awaitClosed()
 	require.Error(t, n.CreateBucket("another", 4))
 	refused := func() bool {
 		socket, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", addr)
@@ -263,7 +263,7 @@ func TestANodeThatIsDownKeepsItsPort(t *testing.T) {
 			return true
 		}
 		defer socket.Close()
-		require.NoError(t, socket.SetDeadline(time.Now().Add(patience)))
+		require.NoError(t, socket.SetDeadline(time.Now().Add(testTimeout)))
 		_, err = socket.Read(make([]byte, 1))
 		return err != nil && !os.IsTimeout(err)
 	}
@@ -345,7 +345,7 @@ func TestWhatIsDeletedStaysDeleted(t *testing.T) {
 	c.ok(&mcbp.Packet{Opcode: mcbp.OpDelVBucket, VBucket: 1})
 	c.setVBucket(1, mcbp.VBucketActive)
 	c.set(1, "new", "v")
-	c.settled()
+	c.awaitSettled()
 	n.Kill()
 	c = restart(t, n)
 	pairs, _ := c.stats("vbucket")
@@ -381,7 +381,7 @@ func TestARollbackReachesTheDisk(t *testing.T) {
 		p.a.set(7, "after", "1")
 		p.r.open(7, 0)
 		p.same(t, 7)
-		p.b.settled()
+		p.b.awaitSettled()
 		p.n1.Kill()
 		p.b = restart(t, p.n1)
 		p.same(t, 7)
@@ -468,7 +468,7 @@ func TestADeletedBucketLeavesNoReplacement(t *testing.T) {
 			c := login(t, n)
 			c.setVBucket(7, mcbp.VBucketActive)
 			c.set(7, "k", "v")
-			c.settled()
+			c.awaitSettled()
 			file := filepath.Join(dir, testBucket+".bucket")
 			written, err := os.ReadFile(file)
 			require.NoError(t, err)
@@ -583,8 +583,8 @@ func TestCompactionFreesWhatDeletedDocumentsLeave(t *testing.T) {
 
 var damages = flag.Int("damages", long.Choose(5, 20), "how many files TestDamageShows damages")
 
-// damaged is the directory of a node that is damaged between its runs. The bucket has 8 vbuckets.
-type damaged struct {
+// damagedDir is the directory of a node that is damaged between its runs. The bucket has 8 vbuckets.
+type damagedDir struct {
 	t     *testing.T
 	dir   string
 	file  string
@@ -599,9 +599,9 @@ func damagedValue(i int) string {
 	return fmt.Sprintf("value %d of a document, ", i) + string(bytes.Repeat([]byte{'x'}, 100*(i%20)))
 }
 
-func newDamaged(t *testing.T) *damaged {
+func newDamaged(t *testing.T) *damagedDir {
 	t.Helper()
-	d := &damaged{t: t, dir: t.TempDir()}
+	d := &damagedDir{t: t, dir: t.TempDir()}
 	d.file = filepath.Join(d.dir, testBucket+".bucket")
 	n, err := d.start()
 	require.NoError(t, err)
@@ -621,7 +621,7 @@ func newDamaged(t *testing.T) *damaged {
 }
 
 // start starts a node and waits until it is warm.
-func (d *damaged) start() (*kvnode.Node, error) {
+func (d *damagedDir) start() (*kvnode.Node, error) {
 	d.t.Helper()
 	n, err := kvnode.Start(kvnode.Options{Name: "n0", Dir: d.dir, DiskNoSync: true})
 	require.NoError(d.t, err)
@@ -629,13 +629,13 @@ func (d *damaged) start() (*kvnode.Node, error) {
 }
 
 // replace starts a node with other content in the file.
-func (d *damaged) replace(content []byte) (*kvnode.Node, error) {
+func (d *damagedDir) replace(content []byte) (*kvnode.Node, error) {
 	d.t.Helper()
 	require.NoError(d.t, os.WriteFile(d.file, content, 0o600))
 	return d.start()
 }
 
-func (d *damaged) client(n *kvnode.Node) *client {
+func (d *damagedDir) client(n *kvnode.Node) *client {
 	d.t.Helper()
 	c := connect(d.t, n)
 	c.choose(testBucket)

@@ -75,18 +75,18 @@ func (v *vbucket) admits() mcbp.Status {
 type lookup func(v *vbucket, key string, now time.Time) (*item, mcbp.Status)
 
 // find returns the version that a read asks for.
-func (c *conn) find(b *bucket, f mcbp.Frame, look lookup) (*item, mcbp.Status) {
+func (c *conn) find(b *bucket, f mcbp.Frame, find lookup) (*item, mcbp.Status) {
 	v, key, status := c.access(b, f)
 	if status != mcbp.StatusSuccess {
 		return nil, status
 	}
-	return look(v, key, c.node.opts.Now())
+	return find(v, key, c.node.opts.Now())
 }
 
 // get answers GET, GETK and GET_REPLICA, which differ in the copies that they may read.
-func get(look lookup) func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
+func get(find lookup) func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return func(c *conn, b *bucket, f mcbp.Frame) *mcbp.Packet {
-		it, status := c.find(b, f, look)
+		it, status := c.find(b, f, find)
 		if status != mcbp.StatusSuccess {
 			if status != statusHeld {
 				b.operations.misses.Add(1)
@@ -110,7 +110,7 @@ func (c *conn) document(f mcbp.Frame, it *item) *mcbp.Packet {
 	}
 	if !c.features.has(mcbp.FeatureSnappy) {
 		var status mcbp.Status
-		if value, status = plain(value, datatype); status != mcbp.StatusSuccess {
+		if value, status = decompress(value, datatype); status != mcbp.StatusSuccess {
 			return c.answer(f, status)
 		}
 	}
@@ -138,7 +138,7 @@ func (v *vbucket) read(key string, now time.Time) (*item, mcbp.Status) {
 
 // newest returns the newest version of a key, which may be a deletion or have expired. A pending copy answers too.
 func (v *vbucket) newest(key string, now time.Time) (*item, mcbp.Status) {
-	return v.readVersion(key, now, true, func() *item { return v.known(key) })
+	return v.readVersion(key, now, true, func() *item { return v.visibleVersion(key) })
 }
 
 func (v *vbucket) readVersion(key string, now time.Time, ifPending bool, get func() *item) (*item, mcbp.Status) {
@@ -147,14 +147,14 @@ func (v *vbucket) readVersion(key string, now time.Time, ifPending bool, get fun
 	if status := v.admits(); status != mcbp.StatusSuccess && (status != statusHeld || !ifPending) {
 		return nil, status
 	}
-	if v.recommits(key) {
+	if v.isRecommitting(key) {
 		return nil, mcbp.StatusSyncWriteRecommitInProgress
 	}
 	it := get()
 	if it == nil {
 		return nil, mcbp.StatusKeyNotFound
 	}
-	return v.masked(it, now), mcbp.StatusSuccess
+	return v.maskLockedCAS(it, now), mcbp.StatusSuccess
 }
 
 // accessToChange is like access for a write, and also returns the required durability.
@@ -170,12 +170,12 @@ const storeExtras = 8
 
 // store handles SET, ADD, REPLACE and DELETE, and their quiet forms.
 func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
-	op := ordinary(f.Opcode())
+	op := nonQuietOpcode(f.Opcode())
 	if len(f.Value()) > maxValue {
 		return c.answer(f, mcbp.StatusTooBig)
 	}
 	v, key, durability, status := c.accessToChange(b, f)
-	if op != mcbp.OpDelete && b.degraded() && (status == mcbp.StatusSuccess || status == mcbp.StatusNotMyVBucket) {
+	if op != mcbp.OpDelete && b.isDegraded() && (status == mcbp.StatusSuccess || status == mcbp.StatusNotMyVBucket) {
 		status = mcbp.StatusTemporaryFailure
 	}
 	if status != mcbp.StatusSuccess {
@@ -188,12 +188,12 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 			durability = nil // a bug of engines
 		}
 	} else {
-		if it.datatype, status = judge(f.Value(), f.Datatype()); status != mcbp.StatusSuccess {
+		if it.datatype, status = detectDatatype(f.Value(), f.Datatype()); status != mcbp.StatusSuccess {
 			return c.answer(f, status)
 		}
 		it.value = f.Value()
 		if b.parameters().inflate {
-			it.value, _ = plain(it.value, it.datatype) // can't fail: judge has already decompressed it
+			it.value, _ = decompress(it.value, it.datatype) // can't fail: judge has already decompressed it
 			it.datatype &^= mcbp.DatatypeSnappy
 		}
 		it.flags = binary.BigEndian.Uint32(f.Extras())
@@ -207,7 +207,7 @@ func (c *conn) store(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	default:
 		b.operations.sets.Add(1)
 	}
-	return c.stored(f, it, uuid, status, nil)
+	return c.writeResponse(f, it, uuid, status, nil)
 }
 
 // leavesAttributes reports whether a deletion of a key would keep system attributes.
@@ -216,27 +216,27 @@ func (v *vbucket) leavesAttributes(key string, now time.Time) bool {
 	if status != mcbp.StatusSuccess || old.deleted {
 		return false
 	}
-	value, _ := old.remains()
+	value, _ := old.tombstoneValue()
 	return len(value) > 0
 }
 
-// stored answers a change: if it was successful, with a value and, if negotiated, the mutation token. Quiet commands then
+// writeResponse answers a change: if it was successful, with a value and, if negotiated, the mutation token. Quiet commands then
 // get no answer.
-func (c *conn) stored(f mcbp.Frame, it *item, uuid uint64, status mcbp.Status, value []byte) *mcbp.Packet {
+func (c *conn) writeResponse(f mcbp.Frame, it *item, uuid uint64, status mcbp.Status, value []byte) *mcbp.Packet {
 	switch {
 	case status != mcbp.StatusSuccess:
 		return c.refuse(f, status)
 	case isQuiet(f.Opcode()):
 		return nil
 	}
-	p := c.changed(f, it, uuid)
+	p := c.mutationResponse(f, it, uuid)
 	p.Value = value
 	return p
 }
 
-// changed makes the answer to a successful change, with the mutation token if negotiated. The token of a durable write refers to its prepare, as in real
+// mutationResponse makes the answer to a successful change, with the mutation token if negotiated. The token of a durable write refers to its prepare, as in real
 // engines.
-func (c *conn) changed(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packet {
+func (c *conn) mutationResponse(f mcbp.Frame, it *item, uuid uint64) *mcbp.Packet {
 	p := mcbp.Response(f, mcbp.StatusSuccess)
 	p.CAS = it.cas
 	if c.features.has(mcbp.FeatureMutationSeqno) {
@@ -293,8 +293,8 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 	if v.pending(it.key) != nil {
 		return mcbp.StatusSyncWriteInProgress
 	}
-	old := v.known(it.key)
-	exists := old != nil && !old.deleted && !old.expiredAt(now)
+	old := v.visibleVersion(it.key)
+	exists := old != nil && !old.deleted && !old.isExpiredAt(now)
 	held := v.lockOn(it.key, now)
 	switch {
 	case op == mcbp.OpAdd && (exists || cas != 0):
@@ -318,7 +318,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 			return status
 		}
 	}
-	if op == mcbp.OpDelete && len(it.value) > 0 && v.bucket.degraded() { // system attributes remain, which must be stored
+	if op == mcbp.OpDelete && len(it.value) > 0 && v.bucket.isDegraded() { // system attributes remain, which must be stored
 		return mcbp.StatusTemporaryFailure
 	}
 	if exists && it.keepsExpiry {
@@ -328,7 +328,7 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 		return mcbp.StatusTooBig
 	}
 	if !it.deleted || op == mcbp.OpSubdocMultiMutation { // subdoc mutations can create deletions with values
-		if status := v.bucket.room(it.size()); status != mcbp.StatusSuccess {
+		if status := v.bucket.checkQuota(it.size()); status != mcbp.StatusSuccess {
 			return status
 		}
 	}
@@ -344,10 +344,10 @@ func (v *vbucket) accepts(op mcbp.Opcode, it *item, cas uint64, now time.Time) m
 // refuse answers a document command that failed.
 func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 	b := c.bucket.Load()
-	if status = b.hedged(status); status == mcbp.StatusKeyNotFound && isQuietRead(f.Opcode()) {
+	if status = b.tempFailIfDegraded(status); status == mcbp.StatusKeyNotFound && isQuietRead(f.Opcode()) {
 		return nil
 	}
-	return c.explained(c.answer(f, status), b.shortage(f, status))
+	return c.withReason(c.answer(f, status), b.shortage(f, status))
 }
 
 // Commands whose new version depends on the current one: APPEND and PREPEND, INCREMENT and DECREMENT, TOUCH and GAT.
@@ -356,20 +356,20 @@ func (c *conn) refuse(f mcbp.Frame, status mcbp.Status) *mcbp.Packet {
 // so only an extremely busy document reaches the limit.
 const updateAttempts = 1000
 
-// next computes a new version from the current one, which is nil if there is none and must not be modified. A nil
+// updateFunc computes a new version from the current one, which is nil if there is none and must not be modified. A nil
 // version with success changes nothing.
-type next func(present *item) (*item, mcbp.Status)
+type updateFunc func(present *item) (*item, mcbp.Status)
 
 // update replaces the current version of a key, if the client's CAS is 0 or matches it. It returns the resulting
 // version and the UUID of its history; 0 if nothing changed.
-func (c *conn) update(v *vbucket, key string, cas uint64, d *mcbp.Durability, revise next) (it *item, uuid uint64, status mcbp.Status) {
+func (c *conn) update(v *vbucket, key string, cas uint64, d *mcbp.Durability, revise updateFunc) (it *item, uuid uint64, status mcbp.Status) {
 	for range updateAttempts {
 		now := c.node.opts.Now()
 		present, status := v.read(key, now)
 		if status != mcbp.StatusSuccess && status != mcbp.StatusKeyNotFound {
 			return nil, 0, status
 		}
-		if present, status = present.unmasked(cas); status != mcbp.StatusSuccess {
+		if present, status = present.checkLock(cas); status != mcbp.StatusSuccess {
 			return nil, 0, status
 		}
 		switch {
@@ -399,9 +399,9 @@ func (c *conn) update(v *vbucket, key string, cas uint64, d *mcbp.Durability, re
 	return nil, 0, mcbp.StatusTemporaryFailure
 }
 
-// extend answers APPEND and PREPEND. The document keeps its flags and expiry.
-func (c *conn) extend(b *bucket, f mcbp.Frame) *mcbp.Packet {
-	more, status := plain(f.Value(), f.Datatype())
+// appendOrPrepend answers APPEND and PREPEND. The document keeps its flags and expiry.
+func (c *conn) appendOrPrepend(b *bucket, f mcbp.Frame) *mcbp.Packet {
+	more, status := decompress(f.Value(), f.Datatype())
 	if status != mcbp.StatusSuccess {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
@@ -417,19 +417,19 @@ func (c *conn) extend(b *bucket, f mcbp.Frame) *mcbp.Packet {
 			return nil, mcbp.StatusTooBig
 		}
 		it := &item{flags: present.flags, expiry: present.expiry}
-		if ordinary(f.Opcode()) == mcbp.OpAppend {
+		if nonQuietOpcode(f.Opcode()) == mcbp.OpAppend {
 			it.value = slices.Concat(value, more)
 		} else {
 			it.value = slices.Concat(more, value)
 		}
-		it.datatype, status = judge(it.value, 0)
+		it.datatype, status = detectDatatype(it.value, 0)
 		return it, status
 	})
-	return c.stored(f, it, uuid, status, nil)
+	return c.writeResponse(f, it, uuid, status, nil)
 }
 
-// plain decompresses a value.
-func plain(value []byte, datatype mcbp.Datatype) ([]byte, mcbp.Status) {
+// decompress decompresses a value.
+func decompress(value []byte, datatype mcbp.Datatype) ([]byte, mcbp.Status) {
 	if datatype&mcbp.DatatypeSnappy == 0 {
 		return value, mcbp.StatusSuccess
 	}
@@ -448,9 +448,9 @@ const (
 	noNewCounter = math.MaxUint32
 )
 
-// count answers INCREMENT and DECREMENT of a document that is a decimal number. The first wraps around at 64 bits, the
+// arithmetic answers INCREMENT and DECREMENT of a document that is a decimal number. The first wraps around at 64 bits, the
 // second stops at 0.
-func (c *conn) count(b *bucket, f mcbp.Frame) *mcbp.Packet {
+func (c *conn) arithmetic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	x := f.Extras()
 	by, initial, expiry := binary.BigEndian.Uint64(x), binary.BigEndian.Uint64(x[8:]), binary.BigEndian.Uint32(x[16:])
 	number := initial
@@ -472,7 +472,7 @@ func (c *conn) count(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		if number, err = strconv.ParseUint(string(value), 10, 64); err != nil {
 			return nil, mcbp.StatusNotANumber
 		}
-		if ordinary(f.Opcode()) == mcbp.OpIncrement {
+		if nonQuietOpcode(f.Opcode()) == mcbp.OpIncrement {
 			number += by
 		} else {
 			number -= min(by, number)
@@ -481,24 +481,24 @@ func (c *conn) count(b *bucket, f mcbp.Frame) *mcbp.Packet {
 			value: strconv.AppendUint(nil, number, 10), datatype: mcbp.DatatypeJSON, flags: present.flags, expiry: present.expiry,
 		}, mcbp.StatusSuccess
 	})
-	return c.stored(f, it, uuid, status, binary.BigEndian.AppendUint64(nil, number))
+	return c.writeResponse(f, it, uuid, status, binary.BigEndian.AppendUint64(nil, number))
 }
 
 // change calls update for a request.
-func (c *conn) change(b *bucket, f mcbp.Frame, revise next) (it *item, uuid uint64, status mcbp.Status) {
+func (c *conn) change(b *bucket, f mcbp.Frame, revise updateFunc) (it *item, uuid uint64, status mcbp.Status) {
 	v, key, durability, status := c.accessToChange(b, f)
 	if status != mcbp.StatusSuccess {
 		return nil, 0, status
 	}
-	op := ordinary(f.Opcode())
+	op := nonQuietOpcode(f.Opcode())
 	it, uuid, status = c.update(v, key, f.CAS(), durability, func(present *item) (*item, mcbp.Status) {
 		it, status := revise(present)
-		if status == mcbp.StatusSuccess && op != mcbp.OpTouch && op != mcbp.OpGetAndTouch && b.degraded() {
+		if status == mcbp.StatusSuccess && op != mcbp.OpTouch && op != mcbp.OpGetAndTouch && b.isDegraded() {
 			return nil, mcbp.StatusTemporaryFailure
 		}
 		return it, status
 	})
-	if status = b.hedged(status); status == mcbp.StatusKeyNotFound && (op == mcbp.OpAppend || op == mcbp.OpPrepend) {
+	if status = b.tempFailIfDegraded(status); status == mcbp.StatusKeyNotFound && (op == mcbp.OpAppend || op == mcbp.OpPrepend) {
 		status = mcbp.StatusNotStored
 	}
 	return it, uuid, status
@@ -544,19 +544,19 @@ func expiryAt(word uint32, now time.Time) uint32 {
 	return uint32(now.Unix()) + word
 }
 
-// expiredAt reports whether clients no longer see the document.
-func (it *item) expiredAt(now time.Time) bool {
+// isExpiredAt reports whether clients no longer see the document.
+func (it *item) isExpiredAt(now time.Time) bool {
 	return !it.deleted && it.expiry != 0 && int64(it.expiry) <= now.Unix()
 }
 
 // live returns the document of a key as clients see it, or nil. It turns an expired one into a deletion, unless the end
 // of a takeover blocks new changes. The copy must be active; the caller holds mu.
 func (v *vbucket) live(key string, now time.Time) *item {
-	it := v.known(key)
+	it := v.visibleVersion(key)
 	if it == nil || it.deleted {
 		return nil
 	}
-	if it.expiredAt(now) {
+	if it.isExpiredAt(now) {
 		if !v.backup && v.pending(key) == nil {
 			v.expire(it, now)
 		}
@@ -567,7 +567,7 @@ func (v *vbucket) live(key string, now time.Time) *item {
 
 // expire replaces an expired document by its deletion. The caller holds mu.
 func (v *vbucket) expire(it *item, now time.Time) {
-	value, datatype := it.remains()
+	value, datatype := it.tombstoneValue()
 	v.put(&item{
 		key: it.key, value: value, datatype: datatype, deleted: true, expired: true, deleteTime: uint32(now.Unix()), rev: it.rev + 1, cas: v.nextCAS(), seqno: v.high + 1,
 	})
@@ -580,8 +580,8 @@ func (v *vbucket) noteExpiry(it *item) {
 	}
 }
 
-// page expires every document that is due. It only scans the documents if one may have expired.
-func (v *vbucket) page(now time.Time) {
+// expireDue expires every document that is due. It only scans the documents if one may have expired.
+func (v *vbucket) expireDue(now time.Time) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.forgetLocks(now)
@@ -593,7 +593,7 @@ func (v *vbucket) page(now time.Time) {
 	for _, e := range v.items.newestFirst() {
 		switch it := e.item(); {
 		case it.kind != document:
-		case it.expiredAt(now) && v.pending(it.key) == nil:
+		case it.isExpiredAt(now) && v.pending(it.key) == nil:
 			due = append(due, it)
 		default:
 			v.noteExpiry(it)
@@ -604,11 +604,11 @@ func (v *vbucket) page(now time.Time) {
 	}
 }
 
-// page is a round of the expiry pager.
-func (n *Node) page(now time.Time) {
+// expireDue is a round of the expiry pager.
+func (n *Node) expireDue(now time.Time) {
 	for _, b := range n.allBuckets() {
 		for v := range b.copies() {
-			v.page(now)
+			v.expireDue(now)
 		}
 	}
 }
@@ -641,17 +641,17 @@ func (v *vbucket) lockOn(key string, now time.Time) uint64 {
 	return held.cas
 }
 
-// masked hides the CAS of a version from readers if its key is locked. The caller holds mu.
-func (v *vbucket) masked(it *item, now time.Time) *item {
+// maskLockedCAS hides the CAS of a version from readers if its key is locked. The caller holds mu.
+func (v *vbucket) maskLockedCAS(it *item, now time.Time) *item {
 	if v.lockOn(it.key, now) != 0 {
 		it.cas = lockedCAS
 	}
 	return it
 }
 
-// unmasked is a version that was read to be changed, which may be nil. If it is locked, the client must know the lock's
+// checkLock is a version that was read to be changed, which may be nil. If it is locked, the client must know the lock's
 // CAS; whether it does is decided when the change is stored.
-func (it *item) unmasked(cas uint64) (*item, mcbp.Status) {
+func (it *item) checkLock(cas uint64) (*item, mcbp.Status) {
 	switch {
 	case it == nil || it.cas != lockedCAS:
 		return it, mcbp.StatusSuccess
@@ -725,7 +725,7 @@ func (c *conn) unlockKey(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if status == mcbp.StatusSuccess {
 		status = v.unlock(key, f.CAS(), c.node.opts.Now())
 	}
-	return c.answer(f, b.hedged(status))
+	return c.answer(f, b.tempFailIfDegraded(status))
 }
 
 func (v *vbucket) unlock(key string, cas uint64, now time.Time) mcbp.Status {
@@ -769,7 +769,7 @@ func (c *conn) getMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	deleted, expiry := uint32(0), it.expiry
 	if it.deleted {
 		deleted, expiry = 1, it.deleteTime
-	} else if it.expiredAt(c.node.opts.Now()) {
+	} else if it.isExpiredAt(c.node.opts.Now()) {
 		deleted = 1
 	}
 	p := mcbp.Response(f, mcbp.StatusSuccess)
@@ -813,11 +813,11 @@ func (v *vbucket) observe(uuid uint64) (value []byte, status mcbp.Status) {
 	if v.deleted || v.state == mcbp.VBucketDead {
 		return nil, mcbp.StatusNotMyVBucket
 	}
-	persisted := v.persisted()
+	persisted := v.persistedSeqno()
 	if v.bucket.ephemeral {
 		persisted = 0
 	} else if persisted < v.high {
-		v.hurry() // the client may be polling until its write is on disk
+		v.expedite() // the client may be polling until its write is on disk
 	}
 	for i, e := range v.log {
 		if e.UUID != uuid {
@@ -873,8 +873,8 @@ func (v *vbucket) anyDocument(prefix string, now time.Time) *item {
 	if v.admits() != mcbp.StatusSuccess {
 		return nil
 	}
-	for it := range v.items.shuffled() {
-		if it.live() && !it.expiredAt(now) && strings.HasPrefix(it.key, prefix) {
+	for it := range v.items.inRandomOrder() {
+		if it.isLive() && !it.isExpiredAt(now) && strings.HasPrefix(it.key, prefix) {
 			return it
 		}
 	}

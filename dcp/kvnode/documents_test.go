@@ -70,19 +70,19 @@ func TestCompressedValuesPassThroughReplications(t *testing.T) {
 	}
 }
 
-// hand is a clock that tests set.
-type hand struct{ unix atomic.Int64 }
+// manualClock is a clock that tests set.
+type manualClock struct{ unix atomic.Int64 }
 
-func newHand() *hand {
-	h := &hand{}
-	h.unix.Store(2_000_000_000)
-	return h
+func newHand() *manualClock {
+	mc := &manualClock{}
+	mc.unix.Store(2_000_000_000)
+	return mc
 }
 
-func (h *hand) now() time.Time { return time.Unix(h.unix.Load(), 0) }
+func (mc *manualClock) now() time.Time { return time.Unix(mc.unix.Load(), 0) }
 
 // set makes a node use this clock. Its pager runs only when the clock is advanced by an hour.
-func (h *hand) set(o *kvnode.Options) { o.Now, o.ExpiryInterval = h.now, time.Hour }
+func (mc *manualClock) set(o *kvnode.Options) { o.Now, o.ExpiryInterval = mc.now, time.Hour }
 
 func expiring(key string, expiry uint32) *mcbp.Packet {
 	p := setPacket(7, key, "v")
@@ -92,12 +92,12 @@ func expiring(key string, expiry uint32) *mcbp.Packet {
 
 // Consumers that have negotiated it receive an EXPIRATION, others a deletion in their layout.
 func TestStreamsReportExpirations(t *testing.T) {
-	h := newHand()
-	n := startNode(t, "n0", h.set)
+	mc := newHand()
+	n := startNode(t, "n0", mc.set)
 	admin := login(t, n)
 	admin.setVBucket(7, mcbp.VBucketActive)
 	admin.ok(expiring("k", 5))
-	h.unix.Add(5)
+	mc.unix.Add(5)
 	require.Equal(t, mcbp.StatusKeyNotFound, admin.get(7, "k").Status())
 	admin.set(7, "d", "v")
 	admin.del(7, "d")
@@ -125,7 +125,7 @@ func TestStreamsReportExpirations(t *testing.T) {
 		assert.EqualValues(t, 2, m.BySeqno, name)
 		assert.EqualValues(t, 2, m.RevSeqno, name)
 		if v.want != mcbp.DeletionV1 {
-			assert.EqualValues(t, h.unix.Load(), m.DeleteTime, name)
+			assert.EqualValues(t, mc.unix.Load(), m.DeleteTime, name)
 		}
 		m = parsed(t, mcbp.ParseDeletion, p.read())
 		assert.NotEqual(t, mcbp.DeletionByExpiry, m.Version, "%s: somebody deleted it", name)
@@ -135,8 +135,8 @@ func TestStreamsReportExpirations(t *testing.T) {
 // The pager finds expired documents that nobody asks for. A replica never expires anything by itself; it receives the
 // deletion and passes it on unchanged.
 func TestThePagerExpiresOnTheActiveOnly(t *testing.T) {
-	h := newHand()
-	p := pairWith(t, h.set, 7)
+	mc := newHand()
+	p := pairWith(t, mc.set, 7)
 	a, b, r := p.a, p.b, p.r
 	r.open(7, 0)
 	a.ok(expiring("soon", 10))
@@ -144,7 +144,7 @@ func TestThePagerExpiresOnTheActiveOnly(t *testing.T) {
 	a.set(7, "stays", "v")
 	high := func(c *client) uint64 { return statUint(t, c, "vbucket-seqno", 7, "high_seqno") }
 	eventually(t, "replicated", func() bool { return high(b) == 3 })
-	h.unix.Add(3600)
+	mc.unix.Add(3600)
 	eventually(t, "the pager has come by", func() bool { return high(a) == 4 })
 	f, _ := r.await("the expiration", 0, isRequest(mcbp.OpDCPExpiration, 7))
 	assert.Equal(t, "\x00soon", string(f.Key()))
@@ -159,20 +159,20 @@ func TestThePagerExpiresOnTheActiveOnly(t *testing.T) {
 	assert.Equal(t, mcbp.OpDCPExpiration, f.Opcode())
 
 	r.close()
-	h.unix.Add(9 * 3600)
+	mc.unix.Add(9 * 3600)
 	eventually(t, "the pager has come by", func() bool { return high(a) == 5 })
 	assert.EqualValues(t, 4, high(b), "a replica waits to be told")
 	assert.Equal(t, mcbp.StatusKeyNotFound, b.do(&mcbp.Packet{Opcode: mcbp.OpGetReplica, VBucket: 7, Key: []byte("later")}).Status(), "but hides what has expired")
 	b.setVBucket(7, mcbp.VBucketActive)
-	h.unix.Add(3600)
+	mc.unix.Add(3600)
 	eventually(t, "active, it expires by itself", func() bool { return high(b) == 5 })
 }
 
 // While the end of a takeover blocks writes, readers no longer see an expired document, but it is not deleted yet.
 func TestNothingExpiresAtTheEndOfATakeover(t *testing.T) {
-	h := newHand()
+	mc := newHand()
 	n := startNode(t, "n0", func(o *kvnode.Options) {
-		o.Now, o.ExpiryInterval, o.TakeoverMaxTime = h.now, time.Second, time.Nanosecond
+		o.Now, o.ExpiryInterval, o.TakeoverMaxTime = mc.now, time.Second, time.Nanosecond
 	})
 	c := login(t, n)
 	c.setVBucket(7, mcbp.VBucketActive)
@@ -184,7 +184,7 @@ func TestNothingExpiresAtTheEndOfATakeover(t *testing.T) {
 	p := takeoverStream(t, n)
 	require.Equal(t, mcbp.OpDCPSnapshotMarker, p.read().Opcode())
 	require.Equal(t, mcbp.StatusTemporaryFailure, c.do(setPacket(7, "x", "v")).Status())
-	h.unix.Add(5)
+	mc.unix.Add(5)
 	assert.Equal(t, mcbp.StatusKeyNotFound, c.get(7, "k").Status())
 	eventually(t, "the pager has come by", func() bool { return c.stat("vbucket-seqno", 8, "high_seqno") == "2" })
 	assert.Equal(t, "1", c.stat("vbucket-seqno", 7, "high_seqno"))
@@ -368,7 +368,7 @@ func TestQuietCommands(t *testing.T) {
 	}
 	c.write(out)
 	var heard []said
-	for _, f := range c.closed() {
+	for _, f := range c.awaitClosed() {
 		heard = append(heard, said{f.Opcode(), f.Status()})
 		if f.Opcode() == mcbp.OpGetKQ {
 			assert.Equal(t, "k", string(f.Key()))

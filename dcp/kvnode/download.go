@@ -155,7 +155,7 @@ func (b *bucket) receiveFile(from *source, m snapshotManifest, halted <-chan str
 			return err
 		}
 		b.node.waitResumed(halted)
-		if !b.node.pace.wait(int64(len(part)), halted) {
+		if !b.node.limiter.wait(int64(len(part)), halted) {
 			return errDown
 		}
 		if _, err := io.MultiWriter(file, sum).Write(part); err != nil {

@@ -65,8 +65,8 @@ func newDurability(name string) durability {
 	return durability{name: name, acks: map[string]uint64{}}
 }
 
-// possible reports whether the chains are allowed, and could commit a write if all of their members were up.
-func (d *durability) possible() bool {
+// isPossible reports whether the chains are allowed, and could commit a write if all of their members were up.
+func (d *durability) isPossible() bool {
 	for _, c := range d.chains {
 		defined := 0
 		for _, name := range c {
@@ -81,9 +81,9 @@ func (d *durability) possible() bool {
 	return len(d.chains) > 0
 }
 
-// assume sets the copy's role. After a change nobody waits for the existing prepares, so they are committed, never
+// setRole sets the copy's role. After a change nobody waits for the existing prepares, so they are committed, never
 // aborted, and earlier acknowledgements no longer count.
-func (d *durability) assume(active bool, chains []chain) {
+func (d *durability) setRole(active bool, chains []chain) {
 	if active != d.active {
 		for i := range d.queue {
 			d.queue[i].deadline = time.Time{}
@@ -98,21 +98,21 @@ func (d *durability) assume(active bool, chains []chain) {
 // copy hearing of it.
 func (d *durability) prepare(w preparedWrite) { d.queue = append(d.queue, w) }
 
-// acknowledged records up to which seqno another copy has the prepares. That never decreases while the copy exists.
-func (d *durability) acknowledged(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
+// recordAck records up to which seqno another copy has the prepares. That never decreases while the copy exists.
+func (d *durability) recordAck(name string, seqno uint64) { d.acks[name] = max(d.acks[name], seqno) }
 
-// left forgets a copy that is gone, and its acknowledgement. If it comes back, it acknowledges again.
-func (d *durability) left(name string) { delete(d.acks, name) }
+// removeCopy forgets a copy that is gone, and its acknowledgement. If it comes back, it acknowledges again.
+func (d *durability) removeCopy(name string) { delete(d.acks, name) }
 
-// receiving records the marker of a snapshot.
-func (d *durability) receiving(m mcbp.SnapshotMarker) {
+// recordSnapshot records the marker of a snapshot.
+func (d *durability) recordSnapshot(m mcbp.SnapshotMarker) {
 	if m.Flags&mcbp.SnapshotDisk != 0 || m.End < d.backfilled {
 		d.backfilled = m.End
 	}
 }
 
-// reached records the copy's own progress.
-func (d *durability) reached(complete, persisted uint64) {
+// recordProgress records the copy's own progress.
+func (d *durability) recordProgress(complete, persisted uint64) {
 	d.complete, d.persisted = complete, persisted
 	d.raise()
 }
@@ -142,23 +142,23 @@ func (d *durability) needsDisk(level mcbp.DurabilityLevel) bool {
 	return level == mcbp.DurabilityPersistToMajority || level == mcbp.DurabilityMajorityAndPersist && d.active
 }
 
-// completed records that a write was decided, here or elsewhere.
-func (d *durability) completed(seqno uint64) {
+// recordCompletion records that a write was decided, here or elsewhere.
+func (d *durability) recordCompletion(seqno uint64) {
 	if at, ok := d.find(seqno); ok {
 		d.queue = slices.Delete(d.queue, at, at+1)
 	}
-	d.ended(seqno)
+	d.raiseCompleted(seqno)
 }
 
-// ended records the newest decided write. This includes writes that this copy never saw because something newer
+// raiseCompleted records the newest decided write. This includes writes that this copy never saw because something newer
 // replaced them.
-func (d *durability) ended(seqno uint64) {
+func (d *durability) raiseCompleted(seqno uint64) {
 	d.highCompleted = max(d.highCompleted, seqno)
 	d.raise()
 }
 
-// rolledBack removes everything after a seqno.
-func (d *durability) rolledBack(to uint64) {
+// handleRollback removes everything after a seqno.
+func (d *durability) handleRollback(to uint64) {
 	at, _ := d.find(to + 1)
 	d.queue = d.queue[:at]
 	d.highPrepared, d.highCompleted = min(d.highPrepared, to), min(d.highCompleted, to)
@@ -181,7 +181,7 @@ func (d *durability) decide(now time.Time) []completion {
 			break
 		}
 		for _, e := range more {
-			d.completed(e.seqno)
+			d.recordCompletion(e.seqno)
 		}
 		ends = append(ends, more...)
 	}
@@ -191,7 +191,7 @@ func (d *durability) decide(now time.Time) []completion {
 // commits returns the writes at the head of the queue that can be committed.
 func (d *durability) commits() (ends []completion) {
 	for _, w := range d.queue {
-		if !d.committable(w.seqno) {
+		if !d.isCommittable(w.seqno) {
 			break
 		}
 		ends = append(ends, completion{w, true})
@@ -201,7 +201,7 @@ func (d *durability) commits() (ends []completion) {
 
 // aborts returns the writes that have timed out, or, if durable writes are impossible, all writes that clients are waiting for.
 func (d *durability) aborts(now time.Time) (ends []completion) {
-	possible := d.possible()
+	possible := d.isPossible()
 	for _, w := range d.queue {
 		if w.deadline.IsZero() || possible && now.Before(w.deadline) {
 			continue
@@ -214,8 +214,8 @@ func (d *durability) aborts(now time.Time) (ends []completion) {
 	return ends
 }
 
-// committable reports whether this copy and a majority of each chain have every prepare up to a seqno.
-func (d *durability) committable(seqno uint64) bool {
+// isCommittable reports whether this copy and a majority of each chain have every prepare up to a seqno.
+func (d *durability) isCommittable(seqno uint64) bool {
 	if d.highPrepared < seqno || len(d.chains) == 0 {
 		return false
 	}

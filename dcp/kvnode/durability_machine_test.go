@@ -58,14 +58,14 @@ func TestAWriteIsCommittedByTheMajorityOfEachChain(t *testing.T) {
 				persisted, b, c := uint64(bits&1), bits&2 != 0, bits&4 != 0
 				onDisk := level == mcbp.DurabilityMajority || persisted == 1
 				d := newDurability("a")
-				d.assume(true, chains)
+				d.setRole(true, chains)
 				d.prepare(preparedWrite{seqno: 1, level: level, deadline: someday})
-				d.reached(1, persisted)
+				d.recordProgress(1, persisted)
 				if b {
-					d.acknowledged("b", 1)
+					d.recordAck("b", 1)
 				}
 				if c {
-					d.acknowledged("c", 1)
+					d.recordAck("c", 1)
 				}
 				have := map[string]bool{"a": onDisk, "b": b, "c": c}
 				want, possible := onDisk, true
@@ -74,7 +74,7 @@ func TestAWriteIsCommittedByTheMajorityOfEachChain(t *testing.T) {
 					possible = possible && enough(c, map[string]bool{"a": true, "b": true, "c": true})
 				}
 				name := fmt.Sprintf("%q, %d, persisted %d, %v", chains, level, persisted, have)
-				require.Equal(t, possible, d.possible(), name)
+				require.Equal(t, possible, d.isPossible(), name)
 				ends := d.decide(someday.Add(-1))
 				switch {
 				case want:
@@ -123,28 +123,28 @@ func TestCompletedWritesCountAsPrepared(t *testing.T) {
 	for seqno := uint64(1); seqno <= 3; seqno++ {
 		d.prepare(preparedWrite{seqno: seqno, level: mcbp.DurabilityPersistToMajority})
 	}
-	d.reached(9, 0)
-	d.completed(2)
+	d.recordProgress(9, 0)
+	d.recordCompletion(2)
 	require.Equal(t, []uint64{0, 2}, []uint64{d.highPrepared, d.highCompleted}, "1 is not here")
-	d.completed(1)
+	d.recordCompletion(1)
 	require.Equal(t, []uint64{2, 2}, []uint64{d.highPrepared, d.highCompleted})
-	d.reached(9, 9)
+	d.recordProgress(9, 9)
 	require.EqualValues(t, 3, d.highPrepared)
 
 	d = newDurability("b")
-	d.reached(4, 4)
-	d.completed(6)
+	d.recordProgress(4, 4)
+	d.recordCompletion(6)
 	require.Equal(t, []uint64{0, 6}, []uint64{d.highPrepared, d.highCompleted}, "5 may be on its way")
-	d.reached(9, 4)
+	d.recordProgress(9, 4)
 	require.EqualValues(t, 6, d.highPrepared)
-	d.ended(20)
+	d.raiseCompleted(20)
 	require.EqualValues(t, 6, d.highPrepared)
-	d.rolledBack(3)
+	d.handleRollback(3)
 	require.Equal(t, []uint64{3, 3}, []uint64{d.highPrepared, d.highCompleted})
 }
 
-// deciding models an active: the progress of its replicas, all writes so far, and their outcomes.
-type deciding struct {
+// durabilityModel models an active: the progress of its replicas, all writes so far, and their outcomes.
+type durabilityModel struct {
 	d         durability
 	high      uint64
 	persisted uint64
@@ -155,11 +155,11 @@ type deciding struct {
 	committed uint64
 }
 
-func (m *deciding) has(w preparedWrite) bool {
+func (m *durabilityModel) has(w preparedWrite) bool {
 	return w.level == mcbp.DurabilityMajority || w.seqno <= m.persisted
 }
 
-func (m *deciding) allows(w preparedWrite) bool {
+func (m *durabilityModel) allows(w preparedWrite) bool {
 	for _, other := range m.writes {
 		if _, ended := m.ends[other.seqno]; !ended && other.seqno <= w.seqno && !m.has(other) {
 			return false
@@ -173,7 +173,7 @@ func (m *deciding) allows(w preparedWrite) bool {
 	return len(m.d.chains) > 0
 }
 
-func (m *deciding) decide(t *rapid.T) {
+func (m *durabilityModel) decide(t *rapid.T) {
 	open := 0
 	for _, w := range m.writes {
 		if _, ended := m.ends[w.seqno]; !ended {
@@ -195,7 +195,7 @@ func (m *deciding) decide(t *rapid.T) {
 			m.committed = e.seqno
 		} else {
 			require.False(t, w.deadline.IsZero(), "nobody waits for %d", e.seqno)
-			require.True(t, !m.now.Before(w.deadline) || !m.d.possible(), "%d is aborted", e.seqno)
+			require.True(t, !m.now.Before(w.deadline) || !m.d.isPossible(), "%d is aborted", e.seqno)
 		}
 		m.ends[e.seqno] = e.commit
 		open--
@@ -205,7 +205,7 @@ func (m *deciding) decide(t *rapid.T) {
 		require.False(t, m.allows(m.d.queue[0]), "the first could have been committed")
 	}
 	for _, w := range m.d.queue {
-		require.True(t, w.deadline.IsZero() || m.now.Before(w.deadline) && m.d.possible(), "%d could have been aborted", w.seqno)
+		require.True(t, w.deadline.IsZero() || m.now.Before(w.deadline) && m.d.isPossible(), "%d could have been aborted", w.seqno)
 	}
 }
 
@@ -213,11 +213,11 @@ func (m *deciding) decide(t *rapid.T) {
 // is.
 func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := &deciding{
+		m := &durabilityModel{
 			d: newDurability("a"), acks: map[string]uint64{}, writes: map[uint64]preparedWrite{}, ends: map[uint64]bool{}, now: someday,
 		}
 		chains := append(smallChains(), chain{"b", "c", ""})
-		m.d.assume(true, []chain{{"a", "b"}})
+		m.d.setRole(true, []chain{{"a", "b"}})
 		other := func(t *rapid.T) string { return rapid.SampledFrom([]string{"b", "c"}).Draw(t, "copy") }
 		t.Repeat(map[string]func(*rapid.T){
 			"prepare": func(t *rapid.T) {
@@ -226,31 +226,31 @@ func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 				w.deadline = m.now.Add(time.Duration(rapid.IntRange(1, 9).Draw(t, "timeout")))
 				m.writes[w.seqno] = w
 				m.d.prepare(w)
-				m.d.reached(m.high, m.persisted)
+				m.d.recordProgress(m.high, m.persisted)
 			},
 			"acknowledged": func(t *rapid.T) {
 				name, seqno := other(t), rapid.Uint64Range(0, m.high).Draw(t, "seqno")
 				m.acks[name] = max(m.acks[name], seqno)
-				m.d.acknowledged(name, seqno)
+				m.d.recordAck(name, seqno)
 			},
 			"left": func(t *rapid.T) {
 				name := other(t)
 				m.acks[name] = 0
-				m.d.left(name)
+				m.d.removeCopy(name)
 			},
 			"persisted": func(t *rapid.T) {
 				m.persisted = rapid.Uint64Range(m.persisted, m.high).Draw(t, "seqno")
-				m.d.reached(m.high, m.persisted)
+				m.d.recordProgress(m.high, m.persisted)
 			},
 			"time": func(t *rapid.T) { m.now = m.now.Add(time.Duration(rapid.IntRange(1, 4).Draw(t, "passes"))) },
 			"topology": func(t *rapid.T) {
-				m.d.assume(true, rapid.SliceOfN(rapid.SampledFrom(chains), 0, 2).Draw(t, "chains"))
+				m.d.setRole(true, rapid.SliceOfN(rapid.SampledFrom(chains), 0, 2).Draw(t, "chains"))
 			},
 			"demoted and promoted": func(t *rapid.T) {
 				list := m.d.chains
-				m.d.assume(false, nil)
+				m.d.setRole(false, nil)
 				require.Empty(t, m.d.decide(m.now.Add(time.Hour)), "only an active decides")
-				m.d.assume(true, list)
+				m.d.setRole(true, list)
 				clear(m.acks)
 				for seqno, w := range m.writes {
 					if _, ended := m.ends[seqno]; !ended {
@@ -258,7 +258,7 @@ func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 						m.writes[seqno] = w
 					}
 				}
-				m.d.reached(m.high, m.persisted)
+				m.d.recordProgress(m.high, m.persisted)
 			},
 			"": m.decide,
 		})
@@ -270,7 +270,7 @@ func TestEveryDurableWriteEndsOnceAndInOrder(t *testing.T) {
 func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := newDurability("b")
-		var high, complete, persisted, said uint64
+		var high, complete, persisted, output uint64
 		levels := map[uint64]mcbp.DurabilityLevel{}
 		t.Repeat(map[string]func(*rapid.T){
 			"prepare": func(t *rapid.T) {
@@ -285,13 +285,13 @@ func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 					return
 				}
 				w := rapid.SampledFrom(d.queue).Draw(t, "which")
-				d.completed(w.seqno)
+				d.recordCompletion(w.seqno)
 				delete(levels, w.seqno)
 			},
 			"rollback": func(t *rapid.T) {
 				to := rapid.Uint64Range(0, high).Draw(t, "to")
-				d.rolledBack(to)
-				high, complete, persisted, said = to, min(complete, to), min(persisted, to), min(said, to)
+				d.handleRollback(to)
+				high, complete, persisted, output = to, min(complete, to), min(persisted, to), min(output, to)
 				for seqno := range levels {
 					if seqno > to {
 						delete(levels, seqno)
@@ -299,16 +299,16 @@ func TestAReplicaAcknowledgesItsPreparedSeqno(t *testing.T) {
 				}
 			},
 			"": func(t *rapid.T) {
-				d.reached(complete, persisted)
+				d.recordProgress(complete, persisted)
 				require.Len(t, d.queue, len(levels))
-				require.GreaterOrEqual(t, d.highPrepared, said)
-				require.True(t, d.highPrepared == said || d.highPrepared <= complete, "%d of a whole copy up to %d", d.highPrepared, complete)
-				said = d.highPrepared
+				require.GreaterOrEqual(t, d.highPrepared, output)
+				require.True(t, d.highPrepared == output || d.highPrepared <= complete, "%d of a whole copy up to %d", d.highPrepared, complete)
+				output = d.highPrepared
 				has := func(seqno uint64) bool {
 					return seqno <= complete && (levels[seqno] != mcbp.DurabilityPersistToMajority || seqno <= persisted)
 				}
 				for i, w := range d.queue {
-					if w.seqno <= said {
+					if w.seqno <= output {
 						require.True(t, has(w.seqno), "%d is here", w.seqno)
 					} else {
 						require.True(t, slices.ContainsFunc(d.queue[:i+1], func(w preparedWrite) bool { return !has(w.seqno) }), "%d could be said", w.seqno)
@@ -326,25 +326,25 @@ func TestWhichWriteIsAbortedWithoutAMajority(t *testing.T) {
 		d := newDurability("a")
 		d.abortsOldest = bug
 		d.prepare(preparedWrite{seqno: 1, level: mcbp.DurabilityMajority})
-		d.assume(true, []chain{{"a", "b"}})
+		d.setRole(true, []chain{{"a", "b"}})
 		d.prepare(preparedWrite{seqno: 2, level: mcbp.DurabilityMajority, deadline: someday})
-		d.reached(2, 2)
-		d.assume(true, []chain{{"a", ""}})
+		d.recordProgress(2, 2)
+		d.setRole(true, []chain{{"a", ""}})
 		require.Equal(t, aborted, d.decide(someday.Add(-1))[0].seqno)
 	}
 }
 
 func TestAReplicaAcknowledgesNothingUntilADiskSnapshotIsPersisted(t *testing.T) {
 	for name, release := range map[string]func(d *durability){
-		"it is persisted":   func(d *durability) { d.reached(6, 5) },
-		"it is promoted":    func(d *durability) { d.assume(true, nil); d.reached(6, 4) },
-		"it is rolled back": func(d *durability) { d.rolledBack(4); d.prepare(preparedWrite{seqno: 6}); d.reached(6, 4) },
+		"it is persisted":   func(d *durability) { d.recordProgress(6, 5) },
+		"it is promoted":    func(d *durability) { d.setRole(true, nil); d.recordProgress(6, 4) },
+		"it is rolled back": func(d *durability) { d.handleRollback(4); d.prepare(preparedWrite{seqno: 6}); d.recordProgress(6, 4) },
 	} {
 		d := newDurability("b")
-		d.receiving(mcbp.SnapshotMarker{End: 5, Flags: mcbp.SnapshotDisk})
-		d.receiving(mcbp.SnapshotMarker{Start: 6, End: 6, Flags: mcbp.SnapshotMemory})
+		d.recordSnapshot(mcbp.SnapshotMarker{End: 5, Flags: mcbp.SnapshotDisk})
+		d.recordSnapshot(mcbp.SnapshotMarker{Start: 6, End: 6, Flags: mcbp.SnapshotMemory})
 		d.prepare(preparedWrite{seqno: 6, level: mcbp.DurabilityMajority})
-		d.reached(6, 4)
+		d.recordProgress(6, 4)
 		require.Zero(t, d.highPrepared)
 		release(&d)
 		require.EqualValues(t, 6, d.highPrepared, name)

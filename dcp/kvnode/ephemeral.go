@@ -113,7 +113,7 @@ func (v *vbucket) evict(fraction float64, now time.Time) {
 		if v.items.size <= target {
 			return
 		}
-		if it := e.item(); it.live() && v.pending(it.key) == nil {
+		if it := e.item(); it.isLive() && v.pending(it.key) == nil {
 			v.put(&item{key: it.key, deleted: true, deleteTime: uint32(now.Unix()), rev: it.rev + 1, cas: v.nextCAS(), seqno: v.high + 1})
 			v.bucket.reclaimer.evictions.Add(1)
 		}

@@ -105,7 +105,7 @@ func (s *Session) Done() <-chan struct{} { return s.c.done }
 // Act makes the node handle a frame as if it had just been read from the socket. It first waits until the connection has room for the response.
 func (s *Session) Act(f mcbp.Frame) error {
 	s.c.node.waitResumed(s.c.done)
-	s.c.relieve()
+	s.c.drainOutbox()
 	return s.c.handle(f)
 }
 
@@ -139,7 +139,7 @@ func (s *Session) Finish() {
 
 // Reset resets the connection: the peer reads an error.
 func (s *Session) Reset() {
-	if tcp, ok := underneath(s.c.socket).(*net.TCPConn); ok {
+	if tcp, ok := rawConn(s.c.socket).(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0)
 	}
 	s.c.close()
@@ -200,8 +200,8 @@ func (p *producer) dropStream(vb uint16) (mcbp.Opaque, bool) {
 	return s.request.Opaque, true
 }
 
-// tapped is a connection's Tap and its state.
-type tapped struct {
+// tapState is a connection's Tap and its state.
+type tapState struct {
 	tap Tap
 	// mute discards everything that the node sends, because its half of the connection is closed. finishing makes the
 	// reader discard what the peer still sends.

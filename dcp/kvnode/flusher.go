@@ -17,9 +17,9 @@ import (
 // documents are in the vbuckets anyway, and versions that are replaced before the flush are never written, so the
 // backlog is bounded by the quota like everything in memory.
 type flusher struct {
-	b    *bucket
-	file *disk.File
-	pace *pace
+	b       *bucket
+	file    *disk.File
+	limiter *rateLimiter
 
 	mu sync.Mutex
 	// queue has the changed vbuckets in order, each once. passed is closed when the whole queue is on disk; it only exists while somebody waits for that.
@@ -27,9 +27,9 @@ type flusher struct {
 	queued map[uint16]bool
 	passed chan struct{}
 	wake   chan struct{}
-	// hurried is signalled when a client waits for persistence. compact means that a compaction was requested.
-	hurried chan struct{}
-	compact bool
+	// expedited is signalled when a client waits for persistence. compact means that a compaction was requested.
+	expedited chan struct{}
+	compact   bool
 
 	// quit is closed when the node goes down; flush says whether to write the rest first.
 	quit  chan struct{}
@@ -58,142 +58,142 @@ const (
 
 var errFrozen = errors.New("kvnode: the node is going down")
 
-func newFlusher(b *bucket, file *disk.File, p *pace) *flusher {
+func newFlusher(b *bucket, file *disk.File, l *rateLimiter) *flusher {
 	return &flusher{
-		b: b, file: file, pace: p, queued: map[uint16]bool{},
-		wake: make(chan struct{}, 1), hurried: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}),
+		b: b, file: file, limiter: l, queued: map[uint16]bool{},
+		wake: make(chan struct{}, 1), expedited: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}),
 		failed: make(chan struct{}, 1),
 	}
 }
 
 // push queues a changed vbucket. It never blocks, and may be called with the vbucket locked.
-func (w *flusher) push(vb uint16) {
-	w.mu.Lock()
-	if !w.queued[vb] {
-		w.queued[vb] = true
-		w.queue = append(w.queue, vb)
+func (fl *flusher) push(vb uint16) {
+	fl.mu.Lock()
+	if !fl.queued[vb] {
+		fl.queued[vb] = true
+		fl.queue = append(fl.queue, vb)
 	}
-	w.mu.Unlock()
-	wake(w.wake)
+	fl.mu.Unlock()
+	wake(fl.wake)
 }
 
 // barrier returns a channel that is closed when everything queued so far is on disk. If the node goes down first, it
 // stays open.
-func (w *flusher) barrier() <-chan struct{} {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.passed == nil {
-		w.passed = make(chan struct{})
+func (fl *flusher) barrier() <-chan struct{} {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	if fl.passed == nil {
+		fl.passed = make(chan struct{})
 	}
-	wake(w.wake)
-	w.hurry()
-	return w.passed
+	wake(fl.wake)
+	fl.expedite()
+	return fl.passed
 }
 
-// hurry tells the flusher that a client is waiting for the current changes to be persisted. It never blocks, and may be called with the
+// expedite tells the flusher that a client is waiting for the current changes to be persisted. It never blocks, and may be called with the
 // vbucket locked.
-func (w *flusher) hurry() { wake(w.hurried) }
+func (fl *flusher) expedite() { wake(fl.expedited) }
 
 // gather lets changes accumulate unless a client is waiting for persistence. The disk writes whole pages: the more documents of a
 // round share one, the less each of them costs, and one that changes often is written once.
-func (w *flusher) gather(took time.Duration) {
+func (fl *flusher) gather(took time.Duration) {
 	limit := time.NewTimer(min(gatherFactor*took, gatherLimit))
 	defer limit.Stop()
 	select {
-	case <-w.quit:
-	case <-w.hurried:
+	case <-fl.quit:
+	case <-fl.expedited:
 	case <-limit.C:
 	}
 }
 
-func (w *flusher) take() (vbs []uint16, passed chan struct{}) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	vbs, passed = w.queue, w.passed
-	w.queue, w.passed = nil, nil
-	clear(w.queued)
+func (fl *flusher) take() (vbs []uint16, passed chan struct{}) {
+	fl.mu.Lock()
+	defer fl.mu.Unlock()
+	vbs, passed = fl.queue, fl.passed
+	fl.queue, fl.passed = nil, nil
+	clear(fl.queued)
 	return vbs, passed
 }
 
 // end stops the flusher and waits for it. With flush, it first writes the rest at full speed and marks the file as
 // complete; otherwise a restart finds what is on disk now. Only the first call decides.
-func (w *flusher) end(flush bool) error {
-	w.once.Do(func() {
-		w.flush = flush
-		close(w.quit)
+func (fl *flusher) end(flush bool) error {
+	fl.once.Do(func() {
+		fl.flush = flush
+		close(fl.quit)
 	})
-	<-w.done
-	if errors.Is(w.err, errFrozen) {
+	<-fl.done
+	if errors.Is(fl.err, errFrozen) {
 		return nil
 	}
-	return w.err
+	return fl.err
 }
 
 // run is the flusher's goroutine.
-func (w *flusher) run() {
-	defer close(w.done)
+func (fl *flusher) run() {
+	defer close(fl.done)
 	for {
 		select {
-		case <-w.quit:
-			w.err = w.last()
+		case <-fl.quit:
+			fl.err = fl.finalFlush()
 			return
-		case <-w.wake:
+		case <-fl.wake:
 		}
 		began := time.Now()
-		vbs, passed := w.take()
-		if w.err = w.round(vbs); w.err != nil {
+		vbs, passed := fl.take()
+		if fl.err = fl.round(vbs); fl.err != nil {
 			return
 		}
-		w.shrink()
+		fl.shrink()
 		if passed != nil {
 			close(passed)
 		}
-		w.gather(time.Since(began))
+		fl.gather(time.Since(began))
 	}
 }
 
-// last writes the rest, if requested.
-func (w *flusher) last() error {
-	if !w.flush {
+// finalFlush writes the rest, if requested.
+func (fl *flusher) finalFlush() error {
+	if !fl.flush {
 		return nil
 	}
-	for vbs, _ := w.take(); len(vbs) > 0; vbs, _ = w.take() {
-		if err := w.round(vbs); err != nil {
+	for vbs, _ := fl.take(); len(vbs) > 0; vbs, _ = fl.take() {
+		if err := fl.round(vbs); err != nil {
 			return err
 		}
 	}
-	if err := w.setClean(true); err != nil && !disk.IsFull(err) { // as in engines, the stop then counts as a crash
+	if err := fl.setClean(true); err != nil && !disk.IsFull(err) { // as in engines, the stop then counts as a crash
 		return err
 	}
 	return nil
 }
 
 // setClean records in the file whether the node was stopped cleanly.
-func (w *flusher) setClean(clean bool) error {
-	if err := w.b.node.diskError(w.b.name); err != nil {
+func (fl *flusher) setClean(clean bool) error {
+	if err := fl.b.node.diskError(fl.b.name); err != nil {
 		return err
 	}
-	return w.file.SetClean(clean)
+	return fl.file.SetClean(clean)
 }
 
-// flight is a batch being written, and its copy; nil if the batch drops one.
-type flight struct {
+// inFlightBatch is a batch being written, and its copy; nil if the batch drops one.
+type inFlightBatch struct {
 	v *vbucket
 	batch
 }
 
 // round writes changed vbuckets, a few per transaction. An error means that the node is going down.
-func (w *flusher) round(vbs []uint16) error {
+func (fl *flusher) round(vbs []uint16) error {
 	for len(vbs) > 0 {
-		var flights []flight
+		var flights []inFlightBatch
 		size := int64(commitOverhead)
 		for len(vbs) > 0 && size < flushLimit {
-			f := w.capture(vbs[0])
+			f := fl.capture(vbs[0])
 			vbs = vbs[1:]
 			flights = append(flights, f)
 			size += f.size()
 		}
-		if err := w.commit(flights, size); err != nil {
+		if err := fl.commit(flights, size); err != nil {
 			return err
 		}
 	}
@@ -201,41 +201,41 @@ func (w *flusher) round(vbs []uint16) error {
 }
 
 // capture takes everything that a vbucket has to write at this moment.
-func (w *flusher) capture(vb uint16) flight {
-	v := w.b.vb(vb)
+func (fl *flusher) capture(vb uint16) inFlightBatch {
+	v := fl.b.vb(vb)
 	if v == nil {
-		return flight{nil, batch{vb: vb, drop: true}}
+		return inFlightBatch{nil, batch{vb: vb, drop: true}}
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.deleted {
-		return flight{nil, batch{vb: vb, drop: true}}
+		return inFlightBatch{nil, batch{vb: vb, drop: true}}
 	}
 	v.unflushed = false
 	changes := itemsOf(v.items.since(nil, v.disk.captured))
-	return flight{v, v.disk.capture(vb, v.header(), changes)}
+	return inFlightBatch{v, v.disk.capture(vb, v.header(), changes)}
 }
 
 // commit writes batches within the disk's rate limit.
-func (w *flusher) commit(flights []flight, size int64) error {
+func (fl *flusher) commit(flights []inFlightBatch, size int64) error {
 	changes := changesOf(flights)
-	err := w.retry(w.quit, func() error {
-		w.b.node.beforeDisk(w.b.name, DiskWrite, w.quit)
-		if !w.stopping() && !w.pace.wait(size, w.quit) && !w.flush {
+	err := fl.retry(fl.quit, func() error {
+		fl.b.node.beforeDisk(fl.b.name, DiskWrite, fl.quit)
+		if !fl.stopping() && !fl.limiter.wait(size, fl.quit) && !fl.flush {
 			return errFrozen
 		}
-		if err := w.b.node.diskError(w.b.name); err != nil {
+		if err := fl.b.node.diskError(fl.b.name); err != nil {
 			return err
 		}
-		return w.file.Write(changes, w.mayCommit)
+		return fl.file.Write(changes, fl.mayCommit)
 	})
 	if err == nil {
-		landed(flights)
+		notifyFlushed(flights)
 	}
 	return err
 }
 
-func changesOf(flights []flight) []disk.Change {
+func changesOf(flights []inFlightBatch) []disk.Change {
 	changes := make([]disk.Change, len(flights))
 	for i := range flights {
 		changes[i] = flights[i].change()
@@ -243,20 +243,20 @@ func changesOf(flights []flight) []disk.Change {
 	return changes
 }
 
-// landed tells the copies that their batches are on disk.
-func landed(flights []flight) {
+// notifyFlushed tells the copies that their batches are on disk.
+func notifyFlushed(flights []inFlightBatch) {
 	for _, f := range flights {
 		if f.v != nil {
-			f.v.flushed(f.batch)
+			f.v.handleFlushed(f.batch)
 		}
 	}
 }
 
-func (w *flusher) stopping() bool { return isClosed(w.quit) }
+func (fl *flusher) stopping() bool { return isClosed(fl.quit) }
 
 // mayCommit refuses once the disk is frozen.
-func (w *flusher) mayCommit() error {
-	if w.stopping() && !w.flush {
+func (fl *flusher) mayCommit() error {
+	if fl.stopping() && !fl.flush {
 		return errFrozen
 	}
 	return nil
@@ -300,12 +300,12 @@ func forClients(err error) string {
 
 // retry repeats a write until it succeeds; the log and the statistics say why it fails. Once quit is closed, the next
 // attempt is the last one.
-func (w *flusher) retry(quit <-chan struct{}, write func() error) error {
+func (fl *flusher) retry(quit <-chan struct{}, write func() error) error {
 	for retry := firstFlushRetry; ; retry = min(2*retry, lastFlushRetry) {
 		err := write()
 		if err == nil {
-			if w.trouble.why.Swap(nil) != nil {
-				w.b.node.log.Info("flush_resumed", "bucket", w.b.name, "file", w.file.Path())
+			if fl.trouble.why.Swap(nil) != nil {
+				fl.b.node.log.Info("flush_resumed", "bucket", fl.b.name, "file", fl.file.Path())
 			}
 			return nil
 		}
@@ -316,10 +316,10 @@ func (w *flusher) retry(quit <-chan struct{}, write func() error) error {
 		if disk.IsFull(err) {
 			why = diskFull + ": " + why
 		}
-		w.trouble.failures.Add(1)
-		wake(w.failed)
-		if before := w.trouble.why.Swap(&why); before == nil || *before != why {
-			w.b.node.log.Error("flush_failed", "bucket", w.b.name, "file", w.file.Path(), "err", why)
+		fl.trouble.failures.Add(1)
+		wake(fl.failed)
+		if before := fl.trouble.why.Swap(&why); before == nil || *before != why {
+			fl.b.node.log.Error("flush_failed", "bucket", fl.b.name, "file", fl.file.Path(), "err", why)
 		}
 		select {
 		case <-quit:
@@ -341,23 +341,23 @@ func statDiskFailures(b *bucket, s stats, _ []string) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// changed tells the flusher, if there is one, that the copy differs from the disk. The caller holds mu.
-func (v *vbucket) changed() {
-	if w := v.bucket.flusher; w != nil && !v.unflushed {
+// markDirty tells the flusher, if there is one, that the copy differs from the disk. The caller holds mu.
+func (v *vbucket) markDirty() {
+	if fl := v.bucket.flusher; fl != nil && !v.unflushed {
 		v.unflushed = true
-		w.push(v.id)
+		fl.push(v.id)
 	}
 }
 
-// hurry tells the flusher, if there is one, that a client is waiting for the copy's changes to be on disk.
-func (v *vbucket) hurry() {
-	if w := v.bucket.flusher; w != nil {
-		w.hurry()
+// expedite tells the flusher, if there is one, that a client is waiting for the copy's changes to be on disk.
+func (v *vbucket) expedite() {
+	if fl := v.bucket.flusher; fl != nil {
+		fl.expedite()
 	}
 }
 
-// persisted is the newest seqno that survives a restart. Without a disk, it is the high seqno. The caller holds mu.
-func (v *vbucket) persisted() uint64 {
+// persistedSeqno is the newest seqno that survives a restart. Without a disk, it is the high seqno. The caller holds mu.
+func (v *vbucket) persistedSeqno() uint64 {
 	if v.bucket.flusher == nil {
 		return v.high
 	}
@@ -381,31 +381,31 @@ func (v *vbucket) header() header {
 		h.SnapStart = v.promotedFrom
 	}
 	h.HighPrepared, h.HighCompleted = v.durability.highPrepared, v.durability.highCompleted
-	there := v.items.tally
-	there.VBucket = v.id
-	h.Tally, h.Damage = &there, v.damage
+	present := v.items.tally
+	present.VBucket = v.id
+	h.Tally, h.Damage = &present, v.damage
 	return h
 }
 
-// flushed records that a batch is on disk, and wakes everything that waited for it.
-func (v *vbucket) flushed(b batch) {
+// handleFlushed records that a batch is on disk, and wakes everything that waited for it.
+func (v *vbucket) handleFlushed(b batch) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.disk.committed(b)
+	v.disk.recordCommit(b)
 	v.releaseWaiters()
 	if !v.deleted {
 		v.progress()
 	}
 }
 
-// restored builds a vbucket from its data on disk. It is only written back if the restart has changed it.
-func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vbucket {
+// restoreVBucket builds a vbucket from its data on disk. It is only written back if the restart has changed it.
+func restoreVBucket(b *bucket, id uint16, found header, items []*item, clean bool) *vbucket {
 	events := eventsIn(items)
 	collections := firstManifest.open.with(events...)
 	if m := b.manifest.Load(); m != nil && m.uid > collections.uid {
 		clean = false // as in engines, the events that an active is about to add get a branch of their own
 	}
-	h := found.revived(clean, newUUID())
+	h := found.afterRestart(clean, newUUID())
 	v := &vbucket{
 		id: id, bucket: b, state: h.State, topology: h.Topology, log: h.Log, high: h.High, loaded: found.SnapStart, lastCAS: h.LastCAS,
 		snapStart: h.SnapStart, snapEnd: h.SnapEnd, disk: foundOnDisk(found), durability: b.newDurability(),
@@ -427,11 +427,11 @@ func restored(b *bucket, id uint16, found header, items []*item, clean bool) *vb
 	v.count()
 	v.visible = v.findVisible()
 	if h.Log.uuid() != found.Log.uuid() {
-		v.changed()
+		v.markDirty()
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.roleChanged()
+	v.handleRoleChanged()
 	return v
 }
 
@@ -475,40 +475,40 @@ func (c *conn) compact(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	case c.end() != nil:
 		return c.answer(f, mcbp.StatusNotSupported) // waiting would hold the streams up
 	default:
-		v.page(c.node.opts.Now()) // engines expire the documents that they come across
-		if status, alive := c.awaitDisk(b.flusher.compacted()); alive {
+		v.expireDue(c.node.opts.Now()) // engines expire the documents that they come across
+		if status, alive := c.awaitDisk(b.flusher.compactionDone()); alive {
 			return c.answer(f, status)
 		}
 	}
 	return nil
 }
 
-// compacted returns a channel that is closed when the file no longer has too much unused space.
-func (w *flusher) compacted() <-chan struct{} {
-	w.mu.Lock()
-	w.compact = true
-	w.mu.Unlock()
-	return w.barrier()
+// compactionDone returns a channel that is closed when the file no longer has too much unused space.
+func (fl *flusher) compactionDone() <-chan struct{} {
+	fl.mu.Lock()
+	fl.compact = true
+	fl.mu.Unlock()
+	return fl.barrier()
 }
 
 // shrink compacts the file if that was requested. Failures leave it as it is.
-func (w *flusher) shrink() {
-	w.mu.Lock()
-	asked := w.compact
-	w.compact = false
-	w.mu.Unlock()
+func (fl *flusher) shrink() {
+	fl.mu.Lock()
+	asked := fl.compact
+	fl.compact = false
+	fl.mu.Unlock()
 	if !asked {
 		return
 	}
-	before := w.file.Unused()
+	before := fl.file.Unused()
 	if before == 0 {
 		return
 	}
-	if err := w.file.Shrink(); err != nil {
-		w.b.node.log.Error("compaction_failed", "bucket", w.b.name, "file", w.file.Path(), "err", err)
+	if err := fl.file.Shrink(); err != nil {
+		fl.b.node.log.Error("compaction_failed", "bucket", fl.b.name, "file", fl.file.Path(), "err", err)
 		return
 	}
-	w.b.node.log.Info("file_compacted", "bucket", w.b.name, "file", w.file.Path(), "freed", before)
+	fl.b.node.log.Info("file_compacted", "bucket", fl.b.name, "file", fl.file.Path(), "freed", before)
 }
 
 // kind is the type of bucket as engines call it.
@@ -582,34 +582,36 @@ func (v *vbucket) size() uint64 {
 // DiskStalled is the value of [Options].DiskRate that makes the disk hang.
 const DiskStalled = -1
 
-// pace limits the speed of a disk.
-type pace struct {
+// rateLimiter limits the speed of a disk.
+type rateLimiter struct {
 	mu      sync.Mutex
 	rate    int64
 	changed chan struct{}
 }
 
-func newPace(rate int64) *pace { return &pace{rate: rate, changed: make(chan struct{})} }
-
-// set changes the rate, also for waits in progress.
-func (p *pace) set(rate int64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.rate = rate
-	close(p.changed)
-	p.changed = make(chan struct{})
+func newRateLimiter(rate int64) *rateLimiter {
+	return &rateLimiter{rate: rate, changed: make(chan struct{})}
 }
 
-func (p *pace) get() (rate int64, changed <-chan struct{}) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.rate, p.changed
+// set changes the rate, also for waits in progress.
+func (l *rateLimiter) set(rate int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.rate = rate
+	close(l.changed)
+	l.changed = make(chan struct{})
+}
+
+func (l *rateLimiter) get() (rate int64, changed <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.rate, l.changed
 }
 
 // wait sleeps for as long as the disk would need for the given bytes. It returns false if quit is closed first.
-func (p *pace) wait(bytes int64, quit <-chan struct{}) bool {
+func (l *rateLimiter) wait(bytes int64, quit <-chan struct{}) bool {
 	for left := float64(bytes); left > 0; {
-		rate, changed := p.get()
+		rate, changed := l.get()
 		if rate == 0 {
 			break
 		}

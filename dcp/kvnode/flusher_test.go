@@ -24,7 +24,7 @@ func diskBucket(t *testing.T) *bucket {
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, d.Close()) })
 	b := &bucket{
-		node: &Node{disk: d, pace: newPace(0), log: slog.New(slog.DiscardHandler)}, name: "b",
+		node: &Node{disk: d, limiter: newRateLimiter(0), log: slog.New(slog.DiscardHandler)}, name: "b",
 	}
 	b.quota.Store(defaultQuota)
 	v, err := newBucket(b.node, "b", 8, 0, true)
@@ -108,14 +108,14 @@ func TestDiskFullErrorsAreRecognised(t *testing.T) {
 // A transaction takes many vbuckets, up to a limit.
 func TestTransactionSizeIsBounded(t *testing.T) {
 	b := diskBucket(t)
-	b.node.pace.set(DiskStalled)
+	b.node.limiter.set(DiskStalled)
 	for vb := range uint16(8) {
 		require.Equal(t, mcbp.StatusSuccess, b.setVBucket(vb, mcbp.VBucketActive, nil))
 		_, status := b.vb(vb).write(mcbp.OpSet, &item{key: "\x00k", value: make([]byte, flushLimit/2)}, 0, time.Now())
 		require.Equal(t, mcbp.StatusSuccess, status)
 	}
 	before := b.flusher.file.Transactions()
-	b.node.pace.set(0)
+	b.node.limiter.set(0)
 	<-b.flusher.barrier()
 	assert.GreaterOrEqual(t, b.flusher.file.Transactions()-before, 3)
 	require.NoError(t, b.flusher.end(true))
@@ -133,12 +133,12 @@ func TestWaitingForPersistenceTriggersAFlush(t *testing.T) {
 	n := &Node{log: slog.New(slog.DiscardHandler)}
 	b, err := newBucket(n, "b", 8, 0, true)
 	require.NoError(t, err)
-	b.flusher = newFlusher(b, nil, newPace(0)) // it does not run
+	b.flusher = newFlusher(b, nil, newRateLimiter(0)) // it does not run
 	require.Equal(t, mcbp.StatusSuccess, b.setVBucket(7, mcbp.VBucketActive, nil))
 	v := b.vb(7)
-	hurried := func() bool {
+	expedited := func() bool {
 		select {
-		case <-b.flusher.hurried:
+		case <-b.flusher.expedited:
 			return true
 		default:
 			return false
@@ -152,29 +152,29 @@ func TestWaitingForPersistenceTriggersAFlush(t *testing.T) {
 	_, status := v.write(mcbp.OpSet, &item{key: "\x00k"}, 0, time.Now())
 	require.Equal(t, mcbp.StatusSuccess, status)
 	prepare(2, mcbp.DurabilityMajority)
-	assert.False(t, hurried(), "nobody waits")
+	assert.False(t, expedited(), "nobody waits")
 	prepare(3, mcbp.DurabilityPersistToMajority)
-	assert.True(t, hurried(), "a durable write")
+	assert.True(t, expedited(), "a durable write")
 	assert.NotNil(t, v.await(1))
-	assert.True(t, hurried(), "SEQNO_PERSISTENCE")
+	assert.True(t, expedited(), "SEQNO_PERSISTENCE")
 	_, status = v.observe(v.log.uuid())
 	require.Equal(t, mcbp.StatusSuccess, status)
-	assert.True(t, hurried(), "OBSERVE_SEQNO")
+	assert.True(t, expedited(), "OBSERVE_SEQNO")
 	b.flusher.barrier()
-	assert.True(t, hurried(), "a deletion")
+	assert.True(t, expedited(), "a deletion")
 }
 
 // Any number of callers may wait for a hanging disk and leave again without using up memory.
 func TestWaitingForPersistenceLeaksNoMemory(t *testing.T) {
 	b := diskBucket(t)
-	b.node.pace.set(DiskStalled)
+	b.node.limiter.set(DiskStalled)
 	require.Equal(t, mcbp.StatusSuccess, b.setVBucket(7, mcbp.VBucketActive, nil))
 	barriers := map[<-chan struct{}]bool{}
 	for range 100 {
 		barriers[b.flusher.barrier()] = true
 	}
 	assert.LessOrEqual(t, len(barriers), 2, "one of the write that stands still, one of the next")
-	b.node.pace.set(0)
+	b.node.limiter.set(0)
 	for c := range barriers {
 		<-c
 	}
@@ -188,7 +188,7 @@ func TestTransactionsAreAtomic(t *testing.T) {
 	b := diskBucket(t)
 	file := b.flusher.file
 	h := header{State: mcbp.VBucketActive, Log: newFailoverLog(), High: 1, SnapStart: 1, SnapEnd: 1}
-	writes := changesOf([]flight{
+	writes := changesOf([]inFlightBatch{
 		{batch: batch{vb: 3, fresh: true, header: h, write: []*item{{key: "k", seqno: 1}}}},
 		{batch: batch{vb: 4, fresh: true, header: h}},
 	})
@@ -203,16 +203,16 @@ func TestTransactionsAreAtomic(t *testing.T) {
 
 // Waiting takes no longer than the disk requires, and a change of its speed takes effect at once.
 func TestTheFlushRateCanChangeAtRuntime(t *testing.T) {
-	p := newPace(1) // one byte per second
+	l := newRateLimiter(1) // one byte per second
 	done := make(chan bool)
-	go func() { done <- p.wait(1<<40, nil) }()
-	p.set(DiskStalled)
-	p.set(1 << 50)
+	go func() { done <- l.wait(1<<40, nil) }()
+	l.set(DiskStalled)
+	l.set(1 << 50)
 	assert.True(t, <-done)
 
 	quit := make(chan struct{})
-	p.set(DiskStalled)
-	go func() { done <- p.wait(1, quit) }()
+	l.set(DiskStalled)
+	go func() { done <- l.wait(1, quit) }()
 	close(quit)
 	assert.False(t, <-done)
 }

@@ -22,8 +22,8 @@ const (
 	testUser     = "@ns_server"
 	testPassword = "asdasd"
 	testBucket   = "default"
-	// patience limits the wait for an expected event.
-	patience = 10 * time.Second
+	// testTimeout limits the wait for an expected event.
+	testTimeout = 10 * time.Second
 )
 
 func TestMain(m *testing.M) {
@@ -124,7 +124,7 @@ func openDCP(t testing.TB, n *kvnode.Node, role kvnode.Role, name, consumerName 
 
 func (c *client) write(frame []byte) {
 	c.t.Helper()
-	require.NoError(c.t, c.socket.SetWriteDeadline(time.Now().Add(patience)))
+	require.NoError(c.t, c.socket.SetWriteDeadline(time.Now().Add(testTimeout)))
 	_, err := c.socket.Write(frame)
 	require.NoError(c.t, err)
 }
@@ -136,7 +136,7 @@ func (c *client) tryRead() (mcbp.Frame, error) {
 			c.buf = rest
 			return append(mcbp.Frame(nil), f...), nil
 		}
-		if err := c.socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
+		if err := c.socket.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 			return nil, err
 		}
 		c.buf = slices.Grow(c.buf, 64<<10)
@@ -298,11 +298,11 @@ func utoa(vb uint16) string { return strconv.Itoa(int(vb)) }
 // eventually waits until a condition is true.
 func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
-	require.Eventually(t, condition, patience, 2*time.Millisecond, what)
+	require.Eventually(t, condition, testTimeout, 2*time.Millisecond, what)
 }
 
-// closed waits until the node closes the connection, and returns the frames before that.
-func (c *client) closed() []mcbp.Frame {
+// awaitClosed waits until the node closes the connection, and returns the frames before that.
+func (c *client) awaitClosed() []mcbp.Frame {
 	c.t.Helper()
 	var frames []mcbp.Frame
 	for {

@@ -15,8 +15,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// allocated is the memory of a log, in bytes.
-func (l *itemLog) allocated() int {
+// allocatedBytes is the memory of a log, in bytes.
+func (l *itemLog) allocatedBytes() int {
 	n := 8 * cap(l.index)
 	for _, block := range l.blocks {
 		n += cap(block)
@@ -102,7 +102,7 @@ func (m *logModel) check(t *rapid.T) {
 	size, documents, newest := int64(0), 0, uint64(0)
 	for i, it := range m.items {
 		size += it.size()
-		if it.live() {
+		if it.isLive() {
 			documents++
 		}
 		newest = it.seqno
@@ -118,7 +118,7 @@ func (m *logModel) check(t *rapid.T) {
 	require.Equal(t, documents, m.log.documents)
 	require.Equal(t, newest, m.log.newest())
 	listed := map[string]bool{}
-	for it := range m.log.shuffled() {
+	for it := range m.log.inRandomOrder() {
 		require.Equal(t, it, m.log.get(it.key))
 		require.False(t, listed[it.key], "%q comes twice", it.key)
 		listed[it.key] = true
@@ -152,14 +152,14 @@ func TestMemoryCostOfItems(t *testing.T) {
 			for ; l.documents < count; seqno++ {
 				l.put(&item{key: keyOf(l.documents), value: value, seqno: seqno + 1, rev: 1, cas: math.MaxUint64})
 			}
-			t.Logf("%d documents of %d bytes: %.2f of what counts", count, size, float64(l.allocated())/float64(l.size))
-			assert.InEpsilon(t, l.size, l.allocated(), 0.3, "%d documents of %d bytes", count, size)
+			t.Logf("%d documents of %d bytes: %.2f of what counts", count, size, float64(l.allocatedBytes())/float64(l.size))
+			assert.InEpsilon(t, l.size, l.allocatedBytes(), 0.3, "%d documents of %d bytes", count, size)
 		}
 		for i := range 30_000 {
 			seqno++
 			l.put(&item{key: keyOf(i * 7919 % 10_000), value: value, seqno: seqno, rev: 2, cas: math.MaxUint64})
 			if i%100 == 0 {
-				require.Less(t, float64(l.allocated()), 1.7*float64(l.size), "gaps are limited")
+				require.Less(t, float64(l.allocatedBytes()), 1.7*float64(l.size), "gaps are limited")
 			}
 		}
 		require.Equal(t, 10_000, l.documents)

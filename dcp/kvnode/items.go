@@ -61,8 +61,8 @@ func (it *item) follows(old *item) {
 	}
 }
 
-// live reports whether the version is an existing document.
-func (it *item) live() bool { return it.kind == document && !it.deleted && !isEvent(it.key) }
+// isLive reports whether the version is an existing document.
+func (it *item) isLive() bool { return it.kind == document && !it.deleted && !isEvent(it.key) }
 
 // version is the CAS, or 0 if there is no version at all.
 func (it *item) version() uint64 {
@@ -122,9 +122,9 @@ const (
 	blockShare = 16
 )
 
-func (p address) block() int { return int(p & (1<<hashShift - 1) >> blockShift) }
+func (a address) block() int { return int(a & (1<<hashShift - 1) >> blockShift) }
 
-func (p address) end() int { return int(uint32(p)) }
+func (a address) end() int { return int(uint32(a)) }
 
 // hashSeed protects the index from keys that were chosen to collide.
 var hashSeed = maphash.MakeSeed()
@@ -150,11 +150,11 @@ func (l *itemLog) lookup(key string) (it item, ok bool) {
 
 // mark returns the prepare or abort mark of a key, or nil.
 func (l *itemLog) mark(key string) *item {
-	p := l.marks[key]
-	if p == 0 {
+	a := l.marks[key]
+	if a == 0 {
 		return nil
 	}
-	it := l.at(p).itemOf(key)
+	it := l.at(a).itemOf(key)
 	return &it
 }
 
@@ -208,12 +208,12 @@ func (l *itemLog) newestFirst() iter.Seq2[address, entry] {
 	}
 }
 
-// shuffled lists the newest version of every key, deletions too, starting at a random key.
-func (l *itemLog) shuffled() iter.Seq[*item] {
+// inRandomOrder lists the newest version of every key, deletions too, starting at a random key.
+func (l *itemLog) inRandomOrder() iter.Seq[*item] {
 	return func(yield func(*item) bool) {
 		first := rand.IntN(len(l.index) + 1)
 		for i := range l.index {
-			if p := l.index[(first+i)%len(l.index)]; p != 0 && !yield(l.at(p).item()) {
+			if a := l.index[(first+i)%len(l.index)]; a != 0 && !yield(l.at(a).item()) {
 				return
 			}
 		}
@@ -275,20 +275,20 @@ func (l *itemLog) enter(key string) {
 	number := len(l.blocks) - 1
 	end := len(l.blocks[number])
 	e, start := entryBefore(l.blocks[number], end)
-	p := address(number)<<blockShift | address(end)
+	a := address(number)<<blockShift | address(end)
 	if e.kind() == document {
 		at, hash := l.search(key)
 		if l.index[at] == 0 {
 			l.used++
 		}
 		l.remove(l.index[at])
-		l.index[at] = hash | p
+		l.index[at] = hash | a
 	} else {
 		l.remove(l.marks[key])
 		if l.marks == nil {
 			l.marks = map[string]address{}
 		}
-		l.marks[key] = p
+		l.marks[key] = a
 	}
 	l.written += end - start
 	l.tally.add(e.seqno())
@@ -296,14 +296,14 @@ func (l *itemLog) enter(key string) {
 }
 
 // remove makes an entry a gap.
-func (l *itemLog) remove(p address) {
-	if p == 0 {
+func (l *itemLog) remove(a address) {
+	if a == 0 {
 		return
 	}
-	block := l.blocks[p.block()]
-	e, start := entryBefore(block, p.end())
+	block := l.blocks[a.block()]
+	e, start := entryBefore(block, a.end())
 	block[start] = entryGap
-	l.gaps += p.end() - start
+	l.gaps += a.end() - start
 	l.tally.remove(e.seqno())
 	l.account(e, -1)
 }
@@ -312,7 +312,7 @@ func (l *itemLog) remove(p address) {
 func (l *itemLog) account(e entry, by int) {
 	it := e.itemOf(string(e.key()))
 	l.size += int64(by) * it.size()
-	if it.live() {
+	if it.isLive() {
 		l.documents += by
 	} else if it.isTombstone() {
 		l.tombstones += by
@@ -320,8 +320,8 @@ func (l *itemLog) account(e entry, by int) {
 	l.metadata += int64(by) * itemSize(len(it.key), 0)
 }
 
-func (l *itemLog) at(p address) entry {
-	e, _ := entryBefore(l.blocks[p.block()], p.end())
+func (l *itemLog) at(a address) entry {
+	e, _ := entryBefore(l.blocks[a.block()], a.end())
 	return e
 }
 
@@ -330,8 +330,8 @@ func (l *itemLog) search(key string) (at int, hash address) {
 	sum := maphash.String(hashSeed, key)
 	hash = address(sum) >> hashShift << hashShift
 	for at = int(sum) & (len(l.index) - 1); l.index[at] != 0; at = (at + 1) & (len(l.index) - 1) {
-		p := l.index[at]
-		if p>>hashShift == hash>>hashShift && string(l.at(p).key()) == key {
+		a := l.index[at]
+		if a>>hashShift == hash>>hashShift && string(l.at(a).key()) == key {
 			break
 		}
 	}
@@ -341,10 +341,10 @@ func (l *itemLog) search(key string) (at int, hash address) {
 // reindex makes a new index; size is a power of two.
 func (l *itemLog) reindex(size int) {
 	l.index = make([]address, size)
-	for p, e := range l.newestFirst() {
+	for a, e := range l.newestFirst() {
 		if e.kind() == document {
 			at, hash := l.search(string(e.key()))
-			l.index[at] = hash | p
+			l.index[at] = hash | a
 		}
 	}
 }

@@ -65,7 +65,7 @@ func (c *conn) saslAuth(f mcbp.Frame) *mcbp.Packet {
 	name := string(f.Key())
 	switch {
 	case f.ExtrasLen() != 0 || len(f.Value()) > maxSASLMessage:
-		return c.authFailed(f)
+		return c.refuseLogin(f)
 	case name == mechPlain && c.node.opts.offers(mechPlain):
 		return c.authPlain(f)
 	}
@@ -76,7 +76,7 @@ func (c *conn) saslAuth(f mcbp.Frame) *mcbp.Packet {
 func (c *conn) authPlain(f mcbp.Frame) *mcbp.Packet {
 	parts := bytes.Split(f.Value(), []byte{0})
 	if len(parts) != 3 {
-		return c.authFailed(f)
+		return c.refuseLogin(f)
 	}
 	if other := c.node.hashesOf(string(parts[1])); other != nil && other.accepts(parts[2]) {
 		return c.letIn(string(parts[1]), mcbp.Response(f, mcbp.StatusSuccess))
@@ -84,7 +84,7 @@ func (c *conn) authPlain(f mcbp.Frame) *mcbp.Packet {
 	user := subtle.ConstantTimeCompare(parts[1], []byte(c.node.opts.User))
 	password := subtle.ConstantTimeCompare(parts[2], []byte(c.node.opts.Password))
 	if user != 1 && !c.node.opts.open() || password != 1 || c.node.opts.onlyFiles() {
-		return c.authFailed(f)
+		return c.refuseLogin(f)
 	}
 	return c.letIn("", mcbp.Response(f, mcbp.StatusSuccess))
 }
@@ -93,7 +93,7 @@ func (c *conn) authPlain(f mcbp.Frame) *mcbp.Packet {
 func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	account := c.node.scram[mechanism]
 	if account == nil {
-		return c.authFailed(f)
+		return c.refuseLogin(f)
 	}
 	l, nonce, challenge := &login{mechanism: mechanism}, rand.Text(), ""
 	var others []scram.StoredCredentials
@@ -110,11 +110,11 @@ func (c *conn) authScram(mechanism string, f mcbp.Frame) *mcbp.Packet {
 	for len(l.steps) < max(1, len(others)) { // the first step reveals the user's name
 		server, err := account.mechanism.server.NewServer(lookup)
 		if err != nil {
-			return c.authFailed(f)
+			return c.refuseLogin(f)
 		}
 		steps := server.WithNonceGenerator(func() string { return nonce }).NewConversation()
 		if challenge, err = steps.Step(string(f.Value())); err != nil {
-			return c.authFailed(f)
+			return c.refuseLogin(f)
 		}
 		l.steps = append(l.steps, steps)
 	}
@@ -129,7 +129,7 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 	l := c.login
 	c.login = nil
 	if l == nil || string(f.Key()) != l.mechanism || f.ExtrasLen() != 0 || len(f.Value()) > maxSASLMessage {
-		return c.authFailed(f)
+		return c.refuseLogin(f)
 	}
 	for _, steps := range l.steps {
 		final, err := steps.Step(string(f.Value()))
@@ -139,7 +139,7 @@ func (c *conn) saslStep(f mcbp.Frame) *mcbp.Packet {
 			return c.letIn(l.user, success(f, []byte(final)))
 		}
 	}
-	return c.authFailed(f)
+	return c.refuseLogin(f)
 }
 
 // letIn answers a client that has logged in, before any announcement.
@@ -150,8 +150,8 @@ func (c *conn) letIn(user string, answer *mcbp.Packet) *mcbp.Packet {
 	return nil
 }
 
-// authFailed refuses a login without saying why.
-func (c *conn) authFailed(f mcbp.Frame) *mcbp.Packet {
+// refuseLogin refuses a login without saying why.
+func (c *conn) refuseLogin(f mcbp.Frame) *mcbp.Packet {
 	c.node.log.Info("authentication_failed", "peer", c.socket.RemoteAddr().String())
 	return c.answer(f, mcbp.StatusAuthError)
 }
@@ -270,8 +270,8 @@ func (n *Node) wrap(socket net.Conn) net.Conn {
 	return tls.Server(socket, n.opts.TLS)
 }
 
-// secure does the TLS handshake, if there is one. A peer that takes too long loses the connection.
-func (c *conn) secure() error {
+// handshakeTLS does the TLS handshake, if there is one. A peer that takes too long loses the connection.
+func (c *conn) handshakeTLS() error {
 	secured, ok := c.socket.(*tls.Conn)
 	if !ok {
 		return nil
@@ -285,8 +285,8 @@ func (c *conn) secure() error {
 	return err
 }
 
-// underneath is the plain socket. Closing it takes effect at once, while TLS would first send a closing message.
-func underneath(socket net.Conn) net.Conn {
+// rawConn is the plain socket. Closing it takes effect at once, while TLS would first send a closing message.
+func rawConn(socket net.Conn) net.Conn {
 	if secured, ok := socket.(*tls.Conn); ok {
 		return secured.NetConn()
 	}

@@ -261,10 +261,10 @@ func TestANodeSpeaksTLS(t *testing.T) {
 
 	plain := connect(t, n)
 	plain.write((&mcbp.Packet{Opcode: mcbp.OpNoop}).Frame())
-	plain.closed()
+	plain.awaitClosed()
 
 	n.Kill()
-	c.closed()
+	c.awaitClosed()
 	require.NoError(t, n.Restart())
 	again := &client{t: t, socket: tls.Client(connect(t, n).socket, &tls.Config{RootCAs: pool, ServerName: "127.0.0.1"})}
 	again.ok(&mcbp.Packet{Opcode: mcbp.OpNoop})
@@ -284,7 +284,7 @@ func TestClientsMayNeedCertificates(t *testing.T) {
 
 	for _, certificates := range [][]tls.Certificate{nil, {cert}} {
 		stranger := tls.Client(connect(t, n).socket, &tls.Config{RootCAs: pool, ServerName: "127.0.0.1", Certificates: certificates})
-		require.NoError(t, stranger.SetDeadline(time.Now().Add(patience)))
+		require.NoError(t, stranger.SetDeadline(time.Now().Add(testTimeout)))
 		_, err := stranger.Read(make([]byte, 1))
 		require.ErrorContains(t, err, "certificate")
 	}
@@ -298,13 +298,13 @@ func TestHandshakesEnd(t *testing.T) {
 	})
 	c := connect(t, n)
 	c.write([]byte{0x16, 3, 1})
-	c.closed()
+	c.awaitClosed()
 
 	n = startNode(t, "n1", secured(&tls.Config{Certificates: []tls.Certificate{cert}}))
 	c = connect(t, n)
 	c.write([]byte{0x16, 3, 1})
 	require.NoError(t, n.Stop())
-	c.closed()
+	c.awaitClosed()
 }
 
 func TestANodeWithTLSNeedsACertificate(t *testing.T) {

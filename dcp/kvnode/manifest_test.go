@@ -95,14 +95,14 @@ func TestValidManifestTransitions(t *testing.T) {
 		require.Equal(t, mcbp.StatusSuccess, status)
 		next, status := parseManifest([]byte(c.next))
 		require.Equal(t, mcbp.StatusSuccess, status)
-		assert.Equal(t, c.why, old.refuses(next, false), name)
+		assert.Equal(t, c.why, old.checkSuccessor(next, false), name)
 	}
 	limited, status := parseManifest([]byte(strings.Replace(scopes(6, "_default.x:9"), `"uid":"9"`, `"uid":"9","maxTTL":60`, 1)))
 	require.Equal(t, mcbp.StatusSuccess, status)
 	unlimited, status := parseManifest([]byte(scopes(5, "_default.x:9")))
 	require.Equal(t, mcbp.StatusSuccess, status)
-	assert.Empty(t, unlimited.refuses(limited, false))
-	assert.NotEmpty(t, unlimited.refuses(limited, true), "engines 7.2 do not change it")
+	assert.Empty(t, unlimited.checkSuccessor(limited, false))
+	assert.NotEmpty(t, unlimited.checkSuccessor(limited, true), "engines 7.2 do not change it")
 }
 
 // Whatever the manager changes at once, the events lead from one manifest to the next, also on a replica, which gets

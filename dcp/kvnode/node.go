@@ -30,8 +30,8 @@ type Node struct {
 	hashes atomic.Pointer[map[string]*hashes]
 	rights atomic.Pointer[map[string]rights]
 	// disk is nil without a directory; limiter bounds its speed.
-	disk *disk.Dir
-	pace *pace
+	disk    *disk.Dir
+	limiter *rateLimiter
 	// aux has a token for each AuxIO thread that is busy.
 	aux chan struct{}
 	// gone is closed by Close, which stops the accept loop. wg tracks the goroutines that exit whenever the node goes down, which halted signals. Each
@@ -79,7 +79,7 @@ func Start(opts Options) (node *Node, err error) {
 		opts:    opts,
 		log:     opts.Log.With("part", "node", "node", opts.Name),
 		scram:   newScramAccounts(opts),
-		pace:    newPace(opts.DiskRate),
+		limiter: newRateLimiter(opts.DiskRate),
 		aux:     make(chan struct{}, auxThreads),
 		gone:    make(chan struct{}),
 		down:    true,
@@ -133,7 +133,7 @@ func (n *Node) Name() string { return n.opts.Name }
 // Format prints the node's name and address for every verb, so that fmt never reads the fields.
 func (n *Node) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "node %s (%s)", n.Name(), n.Addr()) }
 
-// Close stops the node for good: like [Node.Stop], but it also stops listening and releases the directory. It returns
+// Close stops the node permanently: like [Node.Stop], but it also stops listening and releases the directory. It returns
 // when all of the node's goroutines have ended. A second Close does nothing.
 func (n *Node) Close() error {
 	n.life.Lock()
@@ -179,9 +179,9 @@ func (n *Node) VBuckets(bucket string) int {
 	return 0
 }
 
-// manage reserves a bucket's name for a creation or deletion. It returns false if another one is in progress; the
+// reserveBucketName reserves a bucket's name for a creation or deletion. It returns false if another one is in progress; the
 // caller does not wait, and the client has to retry.
-func (n *Node) manage(name string) bool {
+func (n *Node) reserveBucketName(name string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.managed[name] {
@@ -199,7 +199,7 @@ func (n *Node) unmanage(name string) {
 
 // addBucket adds a new bucket, or the one of that name from the disk. The status is a summary of the error.
 func (n *Node) addBucket(b *bucket) (mcbp.Status, error) {
-	if !n.manage(b.name) {
+	if !n.reserveBucketName(b.name) {
 		return mcbp.StatusTemporaryFailure, nil
 	}
 	defer n.unmanage(b.name)
@@ -273,7 +273,7 @@ func (n *Node) selectBucket(c *conn, name string) bool {
 // deleteBucket deletes a bucket and closes every connection that has selected it, except the one that asked, which is
 // then without a bucket.
 func (n *Node) deleteBucket(name string, asking *conn) mcbp.Status {
-	if !n.manage(name) {
+	if !n.reserveBucketName(name) {
 		return mcbp.StatusTemporaryFailure
 	}
 	defer n.unmanage(name)
@@ -382,7 +382,7 @@ func (n *Node) housekeep(done <-chan struct{}, paged time.Time) {
 			n.endScans(func(s *rangeScan) bool { return now.After(s.until) })
 			if now := n.opts.Now(); now.Sub(paged) >= n.opts.ExpiryInterval {
 				paged = now
-				n.page(now)
+				n.expireDue(now)
 			}
 		}
 	}
@@ -458,7 +458,7 @@ func (n *Node) Wipe() error {
 }
 
 // SetDiskRate changes [Options].DiskRate. The new rate also applies to writes in progress. It has no effect on a node without a directory.
-func (n *Node) SetDiskRate(bytesPerSecond int64) { n.pace.set(max(bytesPerSecond, DiskStalled)) }
+func (n *Node) SetDiskRate(bytesPerSecond int64) { n.limiter.set(max(bytesPerSecond, DiskStalled)) }
 
 func (n *Node) isDown() bool {
 	n.mu.Lock()
@@ -593,21 +593,21 @@ func (n *Node) findBucket(path string) (*bucket, error) {
 	if err != nil {
 		return nil, errors.Join(&CorruptError{File: path, Cause: err}, file.Close())
 	}
-	b.alone, b.admitsAtStart = s.Alone, s.BeganAlone && s.Traffic
+	b.standalone, b.admitsAtStart = s.Alone, s.BeganAlone && s.Traffic
 	b.shutOut.Store(s.BeganAlone && !s.Traffic)
 	b.documentSettings = s.documentSettings
 	b.useParameters(s.load())
-	b.flusher = newFlusher(b, file, n.pace)
+	b.flusher = newFlusher(b, file, n.limiter)
 	b.warmup = newWarmup(file)
 	b.warmup.expected.Store(-1)
-	if n.opts.Version != Version72 && !s.Traffic && !s.BeganAlone { // the manager that lets clients in also has to bring the manifest
+	if n.opts.Version != Version72 && !s.Traffic && !s.BeganAlone { // the manager that admits clients also has to bring the manifest
 		b.warmup.manifest = firstManifest
 	}
 	return b, nil
 }
 
 // reopen returns the existing data on disk of a bucket that is being created, or nil. The number of vbuckets
-// stays as it was; whether clients are let in is decided anew by each creation.
+// stays as it was; whether clients are admitted is decided again by each creation.
 func (n *Node) reopen(created *bucket) (*bucket, error) {
 	if n.disk == nil || created.ephemeral {
 		return nil, nil
@@ -619,10 +619,10 @@ func (n *Node) reopen(created *bucket) (*bucket, error) {
 	found, err := n.findBucket(path)
 	if found != nil {
 		found.traffic.Store(created.traffic.Load())
-		found.shutOut.Store(found.shutOut.Load() && created.alone != "")
+		found.shutOut.Store(found.shutOut.Load() && created.standalone != "")
 		found.uuid, found.dbname, found.documentSettings = created.uuid, created.dbname, created.documentSettings
 		found.values.Store(created.values.Load())
-		if n.opts.Version != Version72 && created.alone == "" && found.alone == "" {
+		if n.opts.Version != Version72 && created.standalone == "" && found.standalone == "" {
 			found.warmup.manifest = created.currentManifest()
 		}
 	}
@@ -634,7 +634,7 @@ type storedSettings struct {
 	Name     string `json:"name"`
 	VBuckets int    `json:"vbuckets"`
 	Quota    int64  `json:"quota"`
-	// Traffic means that clients are let in without ENABLE_TRAFFIC.
+	// Traffic means that clients are admitted without ENABLE_TRAFFIC.
 	Traffic bool `json:"traffic"`
 	// Alone is the bucket's UUID while the node serves it without a cluster manager. BeganAlone stays true.
 	Alone      string `json:"alone,omitempty"`
@@ -661,13 +661,13 @@ func (b *bucket) createFile() error {
 	}
 	file, err := d.Create(b.name, storedSettings{
 		Name: b.name, VBuckets: len(b.vbs), Quota: b.quota.Load(), Traffic: b.traffic.Load(),
-		Alone: b.alone, BeganAlone: b.alone != "", documentSettings: b.documentSettings,
+		Alone: b.standalone, BeganAlone: b.standalone != "", documentSettings: b.documentSettings,
 		storedParameters: storeParameters(b.parameters().given),
 	}, manifest)
 	if err != nil {
 		return err
 	}
-	b.flusher = newFlusher(b, file, b.node.pace)
+	b.flusher = newFlusher(b, file, b.node.limiter)
 	go b.flusher.run()
 	return nil
 }

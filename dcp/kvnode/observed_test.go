@@ -110,7 +110,7 @@ func (s *script) step(line string) {
 	case "quiet":
 		require.Empty(s.t, s.conns[words[1]].untilQuiet(), line)
 	case "closed":
-		require.Empty(s.t, s.conns[words[1]].closed(), line)
+		require.Empty(s.t, s.conns[words[1]].awaitClosed(), line)
 	default:
 		require.Fail(s.t, "no such step", line)
 	}

@@ -229,8 +229,8 @@ func (v Version) noSuchConnection() string {
 	return v.choose("does_not_exist", "connection_does_not_exist")
 }
 
-// deletes reports whether DELETE_BUCKET may have this value. It says whether to wait for clients, which a node never does.
-func (v Version) deletes(value []byte) bool {
+// isValidDeleteValue reports whether DELETE_BUCKET may have this value. It says whether to wait for clients, which a node never does.
+func (v Version) isValidDeleteValue(value []byte) bool {
 	if v == Version72 {
 		return len(value) == 0 || string(value) == "force=true" || string(value) == "force=false"
 	}

@@ -173,7 +173,7 @@ func (s stats) parameters(b *bucket) {
 // raiseDurability applies the bucket's minimum to the requirement of a write, which may be nil.
 func (b *bucket) raiseDurability(asked *mcbp.Durability, op mcbp.Opcode) *mcbp.Durability {
 	least := b.parameters().minDurability
-	if least == 0 || !mayBeDurable(ordinary(op)) {
+	if least == 0 || !mayBeDurable(nonQuietOpcode(op)) {
 		return asked
 	}
 	raised := *cmp.Or(asked, &mcbp.Durability{})

@@ -188,7 +188,7 @@ func TestNegotiationAsksOneThingAtATime(t *testing.T) {
 	var counter byte
 	next := func() mcbp.Opaque { counter++; return mcbp.Opaque{counter} }
 	require.Empty(t, n.next(next), "silent until it is started")
-	require.False(t, n.finished())
+	require.False(t, n.isFinished())
 
 	n.start(Version80, "b", 1000)
 	var asked []string
@@ -197,19 +197,19 @@ func TestNegotiationAsksOneThingAtATime(t *testing.T) {
 		require.Empty(t, n.next(next), "one at a time")
 		require.False(t, n.finishedOnce)
 		f := group[0]
-		require.False(t, n.answered(mcbp.Opaque{0xee}, mcbp.StatusSuccess), "an answer to somebody else")
+		require.False(t, n.handleAnswer(mcbp.Opaque{0xee}, mcbp.StatusSuccess), "an answer to somebody else")
 		status := mcbp.StatusSuccess
 		if string(f.Value()) == "0.100000" {
 			status = mcbp.StatusInvalid
 		}
 		asked = append(asked, string(f.Key())+"="+string(f.Value()))
-		require.True(t, n.answered(f.Opaque(), status))
+		require.True(t, n.handleAnswer(f.Opaque(), status))
 	}
 	assert.Equal(t, "=\x00\x00", asked[0])
 	assert.Equal(t, []string{"enable_noop=true", "set_noop_interval=0.100000", "set_noop_interval=1", "set_priority=high"}, asked[1:5])
 	assert.Equal(t, "connection_buffer_size=1000", asked[len(asked)-1])
 	assert.Contains(t, asked, "enable_sync_writes=true")
-	assert.True(t, n.finished())
+	assert.True(t, n.isFinished())
 	assert.True(t, n.v7Status)
 	assert.True(t, n.noop)
 	assert.EqualValues(t, 1000, n.buffer)
@@ -218,14 +218,14 @@ func TestNegotiationAsksOneThingAtATime(t *testing.T) {
 	again := n.next(next)
 	require.Len(t, again, 1)
 	assert.True(t, n.finishedOnce, "streams may be requested meanwhile")
-	assert.False(t, n.finished())
-	n.answered(again[0].Opaque(), mcbp.StatusInvalid)
+	assert.False(t, n.isFinished())
+	n.handleAnswer(again[0].Opaque(), mcbp.StatusInvalid)
 	assert.EqualValues(t, 1000, n.buffer, "the producer still counts by the old one")
 	n.resize(3000)
 	n.resize(4000)
-	n.answered(n.next(next)[0].Opaque(), mcbp.StatusSuccess)
+	n.handleAnswer(n.next(next)[0].Opaque(), mcbp.StatusSuccess)
 	assert.EqualValues(t, 3000, n.buffer)
-	assert.False(t, n.finished())
+	assert.False(t, n.isFinished())
 	assert.True(t, n.finishedOnce)
 }
 

@@ -56,11 +56,11 @@ func (h header) Valid() bool {
 		h.SnapStart <= h.High && h.High <= h.SnapEnd && h.HighPrepared <= h.High && h.HighCompleted <= h.High
 }
 
-// revived is the header after a restart. After a clean stop nothing changes. Otherwise an active copy may have told its
+// afterRestart is the header after a restart. After a clean stop nothing changes. Otherwise an active copy may have told its
 // peers about documents that it has lost, so its new writes are another history: they get a new entry in the failover
 // log, with the given UUID, from the end of the last complete snapshot. Other copies have no history of their own: they
 // continue with their active's, from where they are.
-func (h header) revived(clean bool, uuid uint64) header {
+func (h header) afterRestart(clean bool, uuid uint64) header {
 	if clean || h.State != mcbp.VBucketActive {
 		return h
 	}
@@ -76,9 +76,9 @@ type damage struct {
 	Why  string `json:"why"`
 }
 
-// lost is the header of a copy that could not be read, made of the readable parts of the old one. Its history is a new one
-// with the given UUID, so that a stream from another copy starts from nothing, and its seqnos are not used again.
-func (h header) lost(d *damage, uuid uint64) header {
+// afterDamage is the header of a copy that could not be read, made of the readable parts of the old one. Its history is a new one
+// with the given UUID, so that a stream from another copy starts from scratch, and its seqnos are not used again.
+func (h header) afterDamage(d *damage, uuid uint64) header {
 	state := h.State
 	if state != mcbp.VBucketReplica {
 		state = mcbp.VBucketDead
@@ -170,14 +170,14 @@ func (p *persistence) capture(vb uint16, h header, changes []*item) batch {
 	return b
 }
 
-// emptied records that a collection was dropped, with the event of its settings.
-func (p *persistence) emptied(collection uint32, settings string) {
+// recordCollectionDrop records that a collection was dropped, with the event of its settings.
+func (p *persistence) recordCollectionDrop(collection uint32, settings string) {
 	p.dropped, p.gone = append(p.dropped, collection), append(p.gone, settings)
 }
 
-// rolledBack records that the copy went back to a seqno and lost these items. Those that a batch has brought to disk,
+// handleRollback records that the copy went back to a seqno and lost these items. Those that a batch has brought to disk,
 // or is bringing there, must be removed by the next one.
-func (p *persistence) rolledBack(to uint64, lost []*item) {
+func (p *persistence) handleRollback(to uint64, lost []*item) {
 	p.rollbacks++
 	if to == 0 {
 		p.fresh, p.dropped, p.gone, p.settled = true, nil, nil, nil
@@ -195,9 +195,9 @@ func (p *persistence) rolledBack(to uint64, lost []*item) {
 	p.snapStart, p.snapEnd = min(p.snapStart, to), min(p.snapEnd, to)
 }
 
-// committed records that a batch is on disk. If the copy was rolled back meanwhile, the batch's seqnos are no longer
+// recordCommit records that a batch is on disk. If the copy was rolled back meanwhile, the batch's seqnos are no longer
 // valid, and only the next batch shows how far the disk is.
-func (p *persistence) committed(b batch) {
+func (p *persistence) recordCommit(b batch) {
 	if b.rollbacks == p.rollbacks {
 		p.persisted, p.snapStart, p.snapEnd = b.header.High, b.header.SnapStart, b.header.SnapEnd
 	}

@@ -76,8 +76,8 @@ func (i *image) apply(b batch) {
 	i.header = b.header
 }
 
-// flushing is a state machine for rapid. It holds a copy, the disk image that the batches have produced, and the batch being written, with a snapshot of the copy at that time. Actions that do not apply do nothing.
-type flushing struct {
+// flushModel is a state machine for rapid. It holds a copy, the disk image that the batches have produced, and the batch being written, with a snapshot of the copy at that time. Actions that do not apply do nothing.
+type flushModel struct {
 	b      *bucket
 	v      *vbucket
 	image  image
@@ -92,12 +92,12 @@ type flushing struct {
 var flushedKeys = []string{"\x00a", "\x00b", "\x00c", "\x08a", "\x08b", "\x09a"}
 
 // dropCollection removes everything in a collection, also from the disk.
-func (m *flushing) dropCollection(t *rapid.T) {
+func (m *flushModel) dropCollection(t *rapid.T) {
 	dropped := rapid.SampledFrom([]uint32{0, 8, 9}).Draw(t, "collection")
 	m.v.record(collectionEvent{kind: mcbp.EventCollectionEnd, manifest: 1, collection: dropped}, m.v.high+1)
 }
 
-func (m *flushing) write(t *rapid.T) {
+func (m *flushModel) write(t *rapid.T) {
 	key := rapid.SampledFrom(flushedKeys).Draw(t, "key")
 	it := &item{key: key, seqno: m.v.high + 1, rev: 1, cas: m.v.nextCAS(), deleted: rapid.Bool().Draw(t, "deleted")}
 	it.value = []byte(rapid.StringN(0, 4, -1).Draw(t, "value"))
@@ -107,7 +107,7 @@ func (m *flushing) write(t *rapid.T) {
 	m.v.put(it)
 }
 
-func (m *flushing) prepare(t *rapid.T) {
+func (m *flushModel) prepare(t *rapid.T) {
 	key := rapid.SampledFrom(flushedKeys).Draw(t, "key")
 	it := &item{kind: prepared, key: key, seqno: m.v.high + 1, rev: 1, cas: m.v.nextCAS(), level: mcbp.DurabilityMajority}
 	if old := m.v.items.get(key); old != nil {
@@ -117,7 +117,7 @@ func (m *flushing) prepare(t *rapid.T) {
 }
 
 // end decides an existing prepare, which may already be on disk.
-func (m *flushing) end(t *rapid.T) {
+func (m *flushModel) end(t *rapid.T) {
 	if len(m.v.durability.queue) == 0 {
 		return
 	}
@@ -129,7 +129,7 @@ func (m *flushing) end(t *rapid.T) {
 	}
 }
 
-func (m *flushing) marker(t *rapid.T) {
+func (m *flushModel) marker(t *rapid.T) {
 	v := m.v
 	if v.high >= v.snapEnd {
 		v.snapStart = v.high
@@ -137,7 +137,7 @@ func (m *flushing) marker(t *rapid.T) {
 	v.snapEnd = v.high + rapid.Uint64Range(1, 5).Draw(t, "length")
 }
 
-func (m *flushing) rollback(t *rapid.T) {
+func (m *flushModel) rollback(t *rapid.T) {
 	if to := m.v.rollback(rapid.Uint64Range(0, m.v.high).Draw(t, "to")); to > 0 && m.past[to].docs != nil {
 		then, now := m.past[to], imageOf(m.v)
 		require.Equal(t, then.docs, now.docs)
@@ -145,12 +145,12 @@ func (m *flushing) rollback(t *rapid.T) {
 	}
 }
 
-func (m *flushing) state(t *rapid.T) {
+func (m *flushModel) state(t *rapid.T) {
 	states := []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead}
 	m.v.setState(rapid.SampledFrom(states).Draw(t, "state"), nil, rapid.Bool().Draw(t, "transfer"))
 }
 
-func (m *flushing) capture(t *rapid.T) {
+func (m *flushModel) capture(t *rapid.T) {
 	if m.flight != nil {
 		return
 	}
@@ -159,39 +159,39 @@ func (m *flushing) capture(t *rapid.T) {
 	m.flight, m.then = &b, imageOf(v)
 }
 
-func (m *flushing) arrive(t *rapid.T) {
+func (m *flushModel) arrive(t *rapid.T) {
 	if m.flight == nil {
 		return
 	}
 	m.image.apply(*m.flight)
 	require.NoError(t, m.file.Write([]disk.Change{m.flight.change()}, func() error { return nil }))
 	require.Equal(t, m.then, m.image, "what is on disk is what the copy was")
-	m.v.flushed(*m.flight)
+	m.v.handleFlushed(*m.flight)
 	m.flight = nil
 }
 
 // crash loses everything except the disk.
-func (m *flushing) crash(t *rapid.T) {
+func (m *flushModel) crash(t *rapid.T) {
 	if m.image.docs == nil {
 		return
 	}
 	h, items, err := readCopy(m.file, 7)
 	require.NoError(t, err)
 	m.b.memory.Store(0)
-	m.v = restored(m.b, 7, h, items, false)
+	m.v = restoreVBucket(m.b, 7, h, items, false)
 	m.flight = nil
 	clear(m.past) // the history may be another one now
 	back := imageOf(m.v)
 	require.Equal(t, m.image.docs, back.docs)
 	require.Equal(t, m.image.prepares, back.prepares)
 	require.Equal(t, h.High, back.header.High)
-	require.Equal(t, h.High, m.v.persisted())
+	require.Equal(t, h.High, m.v.persistedSeqno())
 	require.True(t, back.header.Valid())
 }
 
-func (m *flushing) check(t *rapid.T) {
+func (m *flushModel) check(t *rapid.T) {
 	v := m.v
-	require.LessOrEqual(t, v.persisted(), v.high)
+	require.LessOrEqual(t, v.persistedSeqno(), v.high)
 	now := imageOf(v)
 	m.past[v.high] = now
 	open := 0
@@ -199,17 +199,17 @@ func (m *flushing) check(t *rapid.T) {
 		if it.kind == prepared {
 			open++
 		}
-		if it.seqno <= v.persisted() {
+		if it.seqno <= v.persistedSeqno() {
 			require.Equal(t, it, m.image.prepares[key], "the prepare of %s is said to be on disk", key)
 		}
 	}
 	require.Len(t, v.durability.queue, open)
 	for key, it := range now.docs {
-		if it.seqno <= v.persisted() {
+		if it.seqno <= v.persistedSeqno() {
 			require.Equal(t, it, m.image.docs[key], "%s is said to be on disk", key)
 		}
 	}
-	if m.flight == nil && v.persisted() == v.high && v.disk.captured == v.high && !v.disk.fresh && len(v.disk.gone)+len(v.disk.settled)+len(v.disk.dropped) == 0 {
+	if m.flight == nil && v.persistedSeqno() == v.high && v.disk.captured == v.high && !v.disk.fresh && len(v.disk.gone)+len(v.disk.settled)+len(v.disk.dropped) == 0 {
 		require.Equal(t, now.docs, m.image.docs, "the disk lacks nothing")
 		require.Equal(t, now.prepares, m.image.prepares, "the disk lacks no prepare")
 	}
@@ -235,8 +235,8 @@ func TestAPersistedCopyRoundTrips(t *testing.T) {
 		// A flusher that is not running is enough for the bucket to have a disk.
 		b := &bucket{}
 		b.quota.Store(defaultQuota)
-		b.flusher = newFlusher(b, file, newPace(0))
-		m := &flushing{b: b, v: newVBucket(b, 7, mcbp.VBucketReplica), file: file, past: map[uint64]image{}}
+		b.flusher = newFlusher(b, file, newRateLimiter(0))
+		m := &flushModel{b: b, v: newVBucket(b, 7, mcbp.VBucketReplica), file: file, past: map[uint64]image{}}
 		t.Repeat(map[string]func(*rapid.T){
 			"write": m.write, "write again": m.write, "drop collection": m.dropCollection, "prepare": m.prepare, "end": m.end,
 			"marker": m.marker, "rollback": m.rollback, "state": m.state,
@@ -254,7 +254,7 @@ func TestAnUncleanRestartOfAnActiveBeginsABranch(t *testing.T) {
 			h.SnapStart = rapid.Uint64Range(0, h.High).Draw(t, "start")
 			h.SnapEnd = h.High + rapid.Uint64Range(1, 9).Draw(t, "rest")
 		}
-		back := h.revived(false, 2)
+		back := h.afterRestart(false, 2)
 		require.True(t, back.Valid())
 		require.Equal(t, h.High, back.High)
 		require.Equal(t, failoverLog{{UUID: 2, Seqno: h.SnapStart}, {UUID: 1}}, back.Log)
@@ -274,9 +274,9 @@ func TestAnUncleanRestartOfAnActiveBeginsABranch(t *testing.T) {
 func TestOtherRestartsChangeNothing(t *testing.T) {
 	for _, state := range []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead} {
 		h := header{State: state, Log: failoverLog{{UUID: 1}}, High: 7, SnapStart: 5, SnapEnd: 9, LastCAS: 4}
-		assert.Equal(t, h, h.revived(true, 2), "a clean stop")
+		assert.Equal(t, h, h.afterRestart(true, 2), "a clean stop")
 		if state != mcbp.VBucketActive {
-			assert.Equal(t, h, h.revived(false, 2), "a %v has no history of its own", state)
+			assert.Equal(t, h, h.afterRestart(false, 2), "a %v has no history of its own", state)
 		}
 	}
 }

@@ -82,9 +82,9 @@ func (l *link) put(f mcbp.Frame) {
 	l.c.out.append(f)
 }
 
-// received asks the interceptor about a received control frame. It reports whether to handle the frame; an error closes
+// interceptReceived asks the interceptor about a received control frame. It reports whether to handle the frame; an error closes
 // the connection.
-func (l *link) received(vb uint16, f mcbp.Frame) (proceed bool, err error) {
+func (l *link) interceptReceived(vb uint16, f mcbp.Frame) (proceed bool, err error) {
 	hooks := l.c.node.opts.Hooks
 	if hooks == nil {
 		return true, nil
@@ -192,7 +192,7 @@ func (p *producer) handle(f mcbp.Frame) error {
 		return errShut
 	}
 	if f.IsResponse() {
-		return p.answered(f)
+		return p.handleAnswer(f)
 	}
 	switch f.Opcode() {
 	case mcbp.OpDCPStreamReq:
@@ -208,7 +208,7 @@ func (p *producer) handle(f mcbp.Frame) error {
 	case mcbp.OpDCPNoop:
 		p.respond(0, f, mcbp.StatusSuccess)
 	case mcbp.OpDCPSeqnoAcknowledged:
-		p.acknowledged(f)
+		p.handleAck(f)
 	default:
 		return errWrongEnd
 	}
@@ -219,7 +219,7 @@ func (p *producer) handle(f mcbp.Frame) error {
 // counts as queued until then.
 func (p *producer) streamRequest(f mcbp.Frame) error {
 	vb := f.VBucket()
-	if proceed, err := p.received(vb, f); !proceed {
+	if proceed, err := p.interceptReceived(vb, f); !proceed {
 		return err
 	}
 	request, err := mcbp.ParseStreamRequest(f)
@@ -232,7 +232,7 @@ func (p *producer) streamRequest(f mcbp.Frame) error {
 	case p.ready.len() > 2*len(p.b.vbs): // the consumer does not read the ends of its streams
 		status = mcbp.StatusTemporaryFailure
 	case p.settings.consumerName != "" || request.Flags&mcbp.StreamFlagTakeover != 0: // the consumer is another node
-		status = p.b.replicated()
+		status = p.b.markReplicated()
 	}
 	if status != mcbp.StatusSuccess {
 		p.respond(vb, f, status)
@@ -317,7 +317,7 @@ func (p *producer) openStream(r mcbp.StreamRequest) (*activeStream, mcbp.StreamR
 // closeStream answers CLOSE_STREAM. If the consumer has asked for a STREAM_END, it follows the answer.
 func (p *producer) closeStream(f mcbp.Frame) error {
 	vb := f.VBucket()
-	if proceed, err := p.received(vb, f); !proceed {
+	if proceed, err := p.interceptReceived(vb, f); !proceed {
 		return err
 	}
 	if _, err := mcbp.ParseCloseStream(f); err != nil {
@@ -340,24 +340,24 @@ func (p *producer) closeStream(f mcbp.Frame) error {
 	return nil
 }
 
-// answered handles an answer from the consumer. Errors about messages of a stream that it no longer has do not matter.
-func (p *producer) answered(f mcbp.Frame) error {
+// handleAnswer handles an answer from the consumer. Errors about messages of a stream that it no longer has do not matter.
+func (p *producer) handleAnswer(f mcbp.Frame) error {
 	switch f.Opcode() {
 	case mcbp.OpDCPNoop:
-		return p.noop.answered(f.Opaque())
+		return p.noop.handleAnswer(f.Opaque())
 	case mcbp.OpDCPSetVBucketState, mcbp.OpDCPSnapshotMarker:
 		for vb, s := range p.streams {
 			if s.request.Opaque != f.Opaque() || s.ending() {
 				continue
 			}
 			if f.Opcode() == mcbp.OpDCPSnapshotMarker {
-				s.markerAnswered(f.Status())
+				s.handleMarkerAnswer(f.Status())
 				return nil
 			}
-			if proceed, err := p.received(vb, f); !proceed {
+			if proceed, err := p.interceptReceived(vb, f); !proceed {
 				return err
 			}
-			s.stateAnswered(f.Status())
+			s.handleStateAnswer(f.Status())
 			return nil
 		}
 	case mcbp.OpDCPAddStream, mcbp.OpDCPCloseStream, mcbp.OpDCPStreamReq:

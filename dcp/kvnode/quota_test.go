@@ -160,7 +160,7 @@ func TestAProducerThatOverrunsAFullReplicaLosesItsConnection(t *testing.T) {
 	for seqno := range uint64(30) {
 		send(seqno+1, fmt.Sprint("k", seqno), 1<<20)
 	}
-	acknowledged(t, c.closed())
+	acknowledged(t, c.awaitClosed())
 }
 
 // Abort marks count like documents, whether there was a prepare or not.
@@ -174,5 +174,5 @@ func TestAbortsThatOverrunAFullReplicaLoseTheConnection(t *testing.T) {
 		m := mcbp.Completion{Opcode: mcbp.OpDCPAbort, VBucket: 7, Opaque: opaque, Prepared: 1, Seqno: 23 + i, Key: []byte(key)}
 		_, _ = c.socket.Write(m.Append(nil)) // the node may have closed it
 	}
-	acknowledged(t, c.closed())
+	acknowledged(t, c.awaitClosed())
 }

@@ -180,11 +180,11 @@ func (r *scanRange) contains(key []byte) bool {
 }
 
 // sample keeps about as many documents as were asked for, or all if there are fewer. The same seed chooses the same ones.
-func (r *scanSampling) sample(all []entry) []entry {
-	if r == nil || uint64(len(all)) <= *r.Samples {
+func (s *scanSampling) sample(all []entry) []entry {
+	if s == nil || uint64(len(all)) <= *s.Samples {
 		return all
 	}
-	random, share := rand.New(rand.NewPCG(r.Seed, 0)), float64(*r.Samples)/float64(len(all))
+	random, share := rand.New(rand.NewPCG(s.Seed, 0)), float64(*s.Samples)/float64(len(all))
 	return slices.DeleteFunc(all, func(entry) bool { return random.Float64() >= share })
 }
 
@@ -192,7 +192,7 @@ func (r *scanSampling) sample(all []entry) []entry {
 func (v *vbucket) scan(r scanRequest, now time.Time) (found []entry, uuid uint64, status mcbp.Status) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if status := v.meets(r.Snapshot); status != mcbp.StatusSuccess {
+	if status := v.checkRequirements(r.Snapshot); status != mcbp.StatusSuccess {
 		return nil, 0, status
 	}
 	exists := r.Snapshot == nil || !r.Snapshot.SeqnoExists
@@ -201,8 +201,8 @@ func (v *vbucket) scan(r scanRequest, now time.Time) (found []entry, uuid uint64
 		exists = exists || e.seqno() == *r.Snapshot.Seqno
 		if key, ok := bytes.CutPrefix(e.key(), r.prefix); ok && r.Range.contains(key) {
 			it := e.item()
-			empty = empty && !it.live()
-			if it.live() && !it.expiredAt(now) {
+			empty = empty && !it.isLive()
+			if it.isLive() && !it.isExpiredAt(now) {
 				found = append(found, e)
 			}
 		}
@@ -217,8 +217,8 @@ func (v *vbucket) scan(r scanRequest, now time.Time) (found []entry, uuid uint64
 	return r.Sampling.sample(found), v.log.uuid(), mcbp.StatusSuccess
 }
 
-// meets checks whether the copy is active and meets a scan's requirements. The caller holds mu.
-func (v *vbucket) meets(wanted *scanSnapshot) mcbp.Status {
+// checkRequirements checks whether the copy is active and meets a scan's requirements. The caller holds mu.
+func (v *vbucket) checkRequirements(wanted *scanSnapshot) mcbp.Status {
 	switch {
 	case v.deleted || v.state != mcbp.VBucketActive:
 		return mcbp.StatusNotMyVBucket
@@ -231,7 +231,7 @@ func (v *vbucket) meets(wanted *scanSnapshot) mcbp.Status {
 		return mcbp.StatusInvalid
 	case uuid != v.log.uuid():
 		return mcbp.StatusVBUUIDNotEqual
-	case v.persisted() < *wanted.Seqno:
+	case v.persistedSeqno() < *wanted.Seqno:
 		return mcbp.StatusTemporaryFailure
 	}
 	return mcbp.StatusSuccess
@@ -300,8 +300,8 @@ func scanLimitsIn(extras []byte, now time.Time) (l scanLimits) {
 	return l
 }
 
-// reached reports whether any limit has been reached.
-func (l *scanLimits) reached(documents, size uint32, now time.Time) bool {
+// isReached reports whether any limit has been reached.
+func (l *scanLimits) isReached(documents, size uint32, now time.Time) bool {
 	return l.documents > 0 && documents >= l.documents || l.bytes > 0 && size >= l.bytes || !l.until.IsZero() && !now.Before(l.until)
 }
 
@@ -324,7 +324,7 @@ func (c *conn) continueScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	for len(s.left) > 0 {
 		if len(part) >= scanFrame {
 			c.reply(s.answer(f, mcbp.StatusSuccess, part))
-			c.relieve()
+			c.drainOutbox()
 			part = part[:0]
 		}
 		it := s.left[0].item()
@@ -336,7 +336,7 @@ func (c *conn) continueScan(b *bucket, f mcbp.Frame) *mcbp.Packet {
 			part = c.appendScanned(part, key, it)
 		}
 		documents, size = documents+1, size+uint32(len(key)+len(it.value))
-		if limits.reached(documents, size, time.Now()) {
+		if limits.isReached(documents, size, time.Now()) {
 			status = mcbp.StatusRangeScanMore
 			b.scans.put(id, s)
 			break
@@ -367,7 +367,7 @@ func (s *rangeScan) answer(f mcbp.Frame, status mcbp.Status, part []byte) *mcbp.
 func (c *conn) appendScanned(b []byte, key string, it *item) []byte {
 	value, datatype := it.value, it.datatype
 	if !c.features.has(mcbp.FeatureSnappy) {
-		if inflated, status := plain(value, datatype); status == mcbp.StatusSuccess {
+		if inflated, status := decompress(value, datatype); status == mcbp.StatusSuccess {
 			value = inflated
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// seen is a frame that the relay has read, and from which end.
-type seen struct {
+// relayedFrame is a frame that the relay has read, and from which end.
+type relayedFrame struct {
 	from  kvnode.Role
 	frame mcbp.Frame
 }
@@ -29,7 +29,7 @@ type relay struct {
 
 	mu      sync.Mutex
 	changed chan struct{}
-	log     []seen
+	log     []relayedFrame
 	ended   [2]bool
 	next    uint16
 
@@ -66,7 +66,7 @@ func (r *relay) run(from kvnode.Role, in, out *client) {
 			r.note(func() { r.ended[from] = true })
 			return
 		}
-		r.note(func() { r.log = append(r.log, seen{from, f}) })
+		r.note(func() { r.log = append(r.log, relayedFrame{from, f}) })
 		if own(f) {
 			continue
 		}
@@ -130,14 +130,14 @@ func (r *relay) inject(to kvnode.Role, f mcbp.Frame) {
 	}
 	r.writing[to].Lock()
 	defer r.writing[to].Unlock()
-	_ = c.socket.SetWriteDeadline(time.Now().Add(patience))
+	_ = c.socket.SetWriteDeadline(time.Now().Add(testTimeout))
 	_, _ = c.socket.Write(f) // a broken socket shows up in the other direction
 }
 
 // await returns the first matching frame at or after a position in the log, and the position after it.
-func (r *relay) await(what string, at int, match func(seen) bool) (mcbp.Frame, int) {
+func (r *relay) await(what string, at int, match func(relayedFrame) bool) (mcbp.Frame, int) {
 	r.t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(testTimeout)
 	for {
 		r.mu.Lock()
 		for ; at < len(r.log); at++ {
@@ -171,10 +171,10 @@ func (r *relay) awaitEnd(of kvnode.Role) {
 }
 
 // frames returns a copy of the log.
-func (r *relay) frames(at int) []seen {
+func (r *relay) frames(at int) []relayedFrame {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]seen(nil), r.log[at:]...)
+	return append([]relayedFrame(nil), r.log[at:]...)
 }
 
 func (r *relay) position() int {
@@ -198,7 +198,7 @@ func (r *relay) add(vb uint16, flags uint32) mcbp.Opaque {
 // answer waits for the answer to a request of the relay.
 func (r *relay) answer(from kvnode.Role, opaque mcbp.Opaque) mcbp.Frame {
 	r.t.Helper()
-	f, _ := r.await("answer to "+opaque.String(), 0, func(s seen) bool {
+	f, _ := r.await("answer to "+opaque.String(), 0, func(s relayedFrame) bool {
 		return s.from == from && s.frame.IsResponse() && s.frame.Opaque() == opaque
 	})
 	return f
@@ -221,6 +221,8 @@ func (r *relay) shutStream(vb uint16) {
 	require.Equal(r.t, mcbp.StatusSuccess, r.answer(kvnode.RoleProducer, opaque).Status())
 }
 
-func isRequest(op mcbp.Opcode, vb uint16) func(seen) bool {
-	return func(s seen) bool { return !s.frame.IsResponse() && s.frame.Opcode() == op && s.frame.VBucket() == vb }
+func isRequest(op mcbp.Opcode, vb uint16) func(relayedFrame) bool {
+	return func(s relayedFrame) bool {
+		return !s.frame.IsResponse() && s.frame.Opcode() == op && s.frame.VBucket() == vb
+	}
 }

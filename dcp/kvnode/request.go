@@ -70,10 +70,10 @@ var commands = func() (all [256]command) {
 		opDelWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
 		opAddWithMeta:       {layout: copied, bucket: (*conn).storeWithMeta},
 		mcbp.OpDelete:       {layout: removed, bucket: (*conn).store},
-		mcbp.OpAppend:       {layout: extended, bucket: (*conn).extend},
-		mcbp.OpPrepend:      {layout: extended, bucket: (*conn).extend},
-		mcbp.OpIncrement:    {layout: counted, bucket: (*conn).count},
-		mcbp.OpDecrement:    {layout: counted, bucket: (*conn).count},
+		mcbp.OpAppend:       {layout: extended, bucket: (*conn).appendOrPrepend},
+		mcbp.OpPrepend:      {layout: extended, bucket: (*conn).appendOrPrepend},
+		mcbp.OpIncrement:    {layout: counted, bucket: (*conn).arithmetic},
+		mcbp.OpDecrement:    {layout: counted, bucket: (*conn).arithmetic},
 		mcbp.OpTouch:        {layout: touched, bucket: (*conn).touch},
 		mcbp.OpGetAndTouch:  {layout: touched, bucket: (*conn).touch},
 		mcbp.OpGetRandomKey: {layout: &layout{extras: none | 1<<4 | 1<<5}, bucket: (*conn).randomKey},
@@ -109,7 +109,7 @@ var commands = func() (all [256]command) {
 		all[op] = command{bucket: (*conn).subdocCommand}
 	}
 	for op := range all {
-		all[op] = all[ordinary(mcbp.Opcode(op))]
+		all[op] = all[nonQuietOpcode(mcbp.Opcode(op))]
 	}
 	return all
 }()
@@ -129,7 +129,7 @@ func (c *conn) command(f mcbp.Frame) *mcbp.Packet {
 		return c.statThreads(f)
 	case b == nil:
 		return c.answer(f, mcbp.StatusNoBucket)
-	case b.warming() && !answeredWhileWarming(f):
+	case b.isWarmingUp() && !answeredWhileWarming(f):
 		return c.answer(f, refusalWhileWarming(f.Opcode()))
 	case b.shutsOut(f.Opcode()):
 		return c.answer(f, mcbp.StatusTemporaryFailure)
@@ -175,7 +175,7 @@ func (c *conn) listBuckets(f mcbp.Frame) *mcbp.Packet {
 }
 
 func (c *conn) deleteBucket(f mcbp.Frame) *mcbp.Packet {
-	if !c.node.opts.Version.deletes(f.Value()) {
+	if !c.node.opts.Version.isValidDeleteValue(f.Value()) {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
 	return c.answer(f, c.node.deleteBucket(string(f.Key()), c))
@@ -244,7 +244,7 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 		c.node.log.Error("bucket_not_created", "bucket", b.name, "err", err)
 		why = forClients(err)
 	}
-	return c.explained(c.answer(f, status), why)
+	return c.withReason(c.answer(f, status), why)
 }
 
 // layout specifies the valid header of a request, independently of its content. Engines refuse
@@ -252,21 +252,21 @@ func (c *conn) createBucket(f mcbp.Frame) *mcbp.Packet {
 type layout struct {
 	// extras are the allowed lengths: bit n stands for n bytes.
 	extras          uint64
-	key, value, cas need
+	key, value, cas presence
 	// datatype are the allowed bits.
 	datatype mcbp.Datatype
 }
 
-// need says whether a part of a request must be empty or 0, may be anything, or must not be empty.
-type need uint8
+// presence says whether a part of a request must be empty or 0, may be anything, or must not be empty.
+type presence uint8
 
 const (
-	no need = iota
+	no presence = iota
 	may
 	must
 )
 
-func (n need) allows(present bool) bool { return n == may || present == (n == must) }
+func (p presence) allows(present bool) bool { return p == may || present == (p == must) }
 
 // storedTypes are the datatypes of documents that clients may send: only sub-document commands change extended
 // attributes.
@@ -290,8 +290,8 @@ func (l *layout) tooLong(f mcbp.Frame) mcbp.Status {
 	return mcbp.StatusTooBig
 }
 
-// examine checks a request before any handler sees it, and records the options in its framing extras.
-func (c *conn) examine(f mcbp.Frame) (status mcbp.Status) {
+// validateRequest checks a request before any handler sees it, and records the options in its framing extras.
+func (c *conn) validateRequest(f mcbp.Frame) (status mcbp.Status) {
 	op := f.Opcode()
 	if !c.authenticated && !commands[op].early {
 		return mcbp.StatusNoAccess
@@ -306,8 +306,8 @@ func (c *conn) examine(f mcbp.Frame) (status mcbp.Status) {
 	return status
 }
 
-// asked holds the options in a request's framing extras.
-type asked struct {
+// framingOptions holds the options in a request's framing extras.
+type framingOptions struct {
 	// durability is nil if an ordinary write will do.
 	durability *mcbp.Durability
 	// keepExpiry means that a document that exists keeps its expiry.
@@ -315,7 +315,7 @@ type asked struct {
 }
 
 // framing reads the framing extras of a request. Options that the command does not have, and unknown ones, are refused.
-func (c *conn) framing(f mcbp.Frame) (a asked, status mcbp.Status) {
+func (c *conn) framing(f mcbp.Frame) (a framingOptions, status mcbp.Status) {
 	if f.Magic() != mcbp.MagicFramingRequest {
 		return a, mcbp.StatusSuccess
 	}
@@ -372,7 +372,7 @@ func (c *conn) actFor(user string) mcbp.Status {
 
 // canKeepExpiry lists the commands that know the option. APPEND and the counters keep the expiry anyway.
 func canKeepExpiry(op mcbp.Opcode) bool {
-	switch ordinary(op) {
+	switch nonQuietOpcode(op) {
 	case mcbp.OpSet, mcbp.OpReplace, mcbp.OpAppend, mcbp.OpPrepend, mcbp.OpIncrement, mcbp.OpDecrement:
 		return true
 	}
@@ -479,15 +479,15 @@ func (s featureSet) datatypes() mcbp.Datatype {
 	return d
 }
 
-// known maps a status to one that the peer understands. Peers that have not negotiated extended errors only get the original status codes.
-func (c *conn) known(f mcbp.Frame, status mcbp.Status) mcbp.Status {
+// compatibleStatus maps a status to one that the peer understands. Peers that have not negotiated extended errors only get the original status codes.
+func (c *conn) compatibleStatus(f mcbp.Frame, status mcbp.Status) mcbp.Status {
 	if c.features.has(mcbp.FeatureXerror) {
 		return status
 	}
 	switch status {
 	case mcbp.StatusLocked:
 		op := f.Opcode()
-		if op == mcbp.OpGetLocked || op == mcbp.OpUnlockKey || changesParts(op) || ordinary(op) == mcbp.OpDelete && f.CAS() != 0 {
+		if op == mcbp.OpGetLocked || op == mcbp.OpUnlockKey || changesParts(op) || nonQuietOpcode(op) == mcbp.OpDelete && f.CAS() != 0 {
 			return mcbp.StatusTemporaryFailure
 		}
 		return mcbp.StatusKeyExists
@@ -515,8 +515,8 @@ var ordinaryForms = [256]mcbp.Opcode{
 	mcbp.OpQuitQ:        mcbp.OpQuit,
 }
 
-// ordinary is the ordinary form of a command, quiet or not.
-func ordinary(op mcbp.Opcode) mcbp.Opcode {
+// nonQuietOpcode is the ordinary form of a command, quiet or not.
+func nonQuietOpcode(op mcbp.Opcode) mcbp.Opcode {
 	switch {
 	case ordinaryForms[op] != 0:
 		return ordinaryForms[op]
@@ -526,7 +526,7 @@ func ordinary(op mcbp.Opcode) mcbp.Opcode {
 	return op
 }
 
-func isQuiet(op mcbp.Opcode) bool { return ordinary(op) != op }
+func isQuiet(op mcbp.Opcode) bool { return nonQuietOpcode(op) != op }
 
 // isQuietRead reports whether a miss is not answered.
 func isQuietRead(op mcbp.Opcode) bool {
@@ -565,12 +565,12 @@ func (v Version) privilegeFor(f mcbp.Frame) string {
 	return ""
 }
 
-// permitted reports whether the user has the privileges for a request, and answers if not. An error closes the
+// authorise reports whether the user has the privileges for a request, and answers if not. An error closes the
 // connection, as engines do for peers that have not asked for extended errors.
-func (c *conn) permitted(f mcbp.Frame) (bool, error) {
+func (c *conn) authorise(f mcbp.Frame) (bool, error) {
 	needed := ""
 	if lacked := c.node.opts.WithoutPrivileges; c.user != "" {
-		needed = c.lacks(f)
+		needed = c.missingPrivilege(f)
 	} else if len(lacked) > 0 && c.authenticated && slices.Contains(lacked, c.node.opts.Version.privilegeFor(f)) {
 		needed = c.node.opts.Version.privilegeFor(f)
 	}
@@ -584,7 +584,7 @@ func (c *conn) permitted(f mcbp.Frame) (bool, error) {
 	if f.Opcode() == mcbp.OpDCPStreamReq { // for this request, engines don't name the missing privilege
 		why = ""
 	}
-	c.reply(c.explained(mcbp.Response(f, mcbp.StatusNoAccess), why))
+	c.reply(c.withReason(mcbp.Response(f, mcbp.StatusNoAccess), why))
 	return false, nil
 }
 
@@ -594,8 +594,8 @@ func (c *conn) withJSON(p *mcbp.Packet, value []byte) *mcbp.Packet {
 	return p
 }
 
-// explained adds the reason for an error, if any, to an answer in the form that clients expect.
-func (c *conn) explained(p *mcbp.Packet, reason string) *mcbp.Packet {
+// withReason adds the reason for an error, if any, to an answer in the form that clients expect.
+func (c *conn) withReason(p *mcbp.Packet, reason string) *mcbp.Packet {
 	if reason == "" {
 		return p
 	}

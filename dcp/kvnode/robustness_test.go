@@ -39,7 +39,7 @@ func TestABrokenPeerLosesItsConnectionOnly(t *testing.T) {
 			frame = (&mcbp.Packet{Opcode: mcbp.OpSASLAuth, Value: make([]byte, 65<<10)}).Frame()[:mcbp.HeaderLen]
 		}
 		c.write(frame)
-		answers := c.closed()
+		answers := c.awaitClosed()
 		if name == "quit" {
 			assert.Len(t, answers, 1, name)
 		} else {
@@ -57,7 +57,7 @@ func TestStrayAnswersCloseADCPConnection(t *testing.T) {
 		for _, op := range ops {
 			c := openDCP(t, startNode(t, "n0"), role, testLink, "")
 			c.write((&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: op, Opaque: mcbp.Opaque{7}}).Frame())
-			assert.Empty(t, c.closed(), "%v: %v", role, op)
+			assert.Empty(t, c.awaitClosed(), "%v: %v", role, op)
 		}
 	}
 }
@@ -74,7 +74,7 @@ func TestTheLogContainsNoSecrets(t *testing.T) {
 	bad := (&mcbp.Packet{Opcode: mcbp.OpSet, Key: []byte("secret-key"), Value: []byte("secret-value")}).Frame()
 	bad[0] = 0x42
 	c.write(bad)
-	c.closed()
+	c.awaitClosed()
 	connect(t, n).do(&mcbp.Packet{Opcode: mcbp.OpSASLAuth, Key: []byte("PLAIN"), Value: []byte("\x00x\x00secret-password")})
 	require.NoError(t, n.Close())
 	text := buffer.String()

@@ -19,8 +19,8 @@ import (
 // victim is the name of the connection that the tests' rules match.
 const victim = "victim"
 
-// stage is a scripted node with vbucket 7 active, the victim, and a client that the rules do not match.
-type stage struct {
+// scriptedNode is a scripted node with vbucket 7 active, the victim, and a client that the rules do not match.
+type scriptedNode struct {
 	t      *testing.T
 	script *fault.Script
 	node   *kvnode.Node
@@ -28,14 +28,14 @@ type stage struct {
 	victim *client
 }
 
-func stageFor(t *testing.T) *stage {
+func scriptedNodeFor(t *testing.T) *scriptedNode {
 	t.Helper()
-	return stageOf(t, fault.NewScript(1))
+	return scriptedNodeOf(t, fault.NewScript(1))
 }
 
-func stageOf(t *testing.T, script *fault.Script) *stage {
+func scriptedNodeOf(t *testing.T, script *fault.Script) *scriptedNode {
 	t.Helper()
-	s := &stage{t: t, script: script}
+	s := &scriptedNode{t: t, script: script}
 	s.node = startNode(t, "n0", scripted(s.script))
 	s.admin = login(t, s.node)
 	s.admin.setVBucket(7, mcbp.VBucketActive)
@@ -47,7 +47,7 @@ func scripted(script *fault.Script) func(*kvnode.Options) {
 	return func(o *kvnode.Options) { o.Faults = script }
 }
 
-func (s *stage) loginVictim() *client {
+func (s *scriptedNode) loginVictim() *client {
 	s.t.Helper()
 	c := login(s.t, s.node)
 	c.ok(&mcbp.Packet{Opcode: mcbp.OpHello, Key: []byte(victim)})
@@ -55,7 +55,7 @@ func (s *stage) loginVictim() *client {
 }
 
 // add adds a rule for the victim, unless it names another connection.
-func (s *stage) add(r fault.Rule) *fault.Fault {
+func (s *scriptedNode) add(r fault.Rule) *fault.Fault {
 	s.t.Helper()
 	if r.Match.Connection == "" {
 		r.Match.Connection = victim
@@ -74,7 +74,7 @@ func addRule(t testing.TB, script *fault.Script, r fault.Rule) *fault.Fault {
 // happened waits until a fault has fired the given number of times.
 func happened(t testing.TB, f *fault.Fault, times int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	require.NoError(t, f.Wait(ctx, times))
 }
@@ -120,7 +120,7 @@ func (c *client) ping() {
 func noop() *mcbp.Packet { return &mcbp.Packet{Opcode: mcbp.OpNoop} }
 
 // value is the document as another client reads it; "" if there is none.
-func (s *stage) value(key string) string {
+func (s *scriptedNode) value(key string) string {
 	s.t.Helper()
 	f := s.admin.get(7, key)
 	if f.Status() == mcbp.StatusKeyNotFound {
@@ -130,7 +130,9 @@ func (s *stage) value(key string) string {
 	return string(f.Value())
 }
 
-func (s *stage) seqno() uint64 { return statUint(s.t, s.admin, "vbucket-seqno", 7, "high_seqno") }
+func (s *scriptedNode) seqno() uint64 {
+	return statUint(s.t, s.admin, "vbucket-seqno", 7, "high_seqno")
+}
 
 // scriptedPair is pairOf with a script for both nodes.
 func scriptedPair(t *testing.T, vbs ...uint16) (*pair, *fault.Script) {
@@ -139,8 +141,8 @@ func scriptedPair(t *testing.T, vbs ...uint16) (*pair, *fault.Script) {
 	return pairWith(t, scripted(script), vbs...), script
 }
 
-// refused shows which of n SETs are refused by a rule that answers "busy".
-func (c *client) refused(n int) (pattern string) {
+// refusalPattern shows which of n SETs are refused by a rule that answers "busy".
+func (c *client) refusalPattern(n int) (pattern string) {
 	c.t.Helper()
 	for i := range n {
 		switch status := c.do(setPacket(7, fmt.Sprint(i), "v")).Status(); status {
@@ -158,18 +160,18 @@ func (c *client) refused(n int) (pattern string) {
 var busy = fault.Answer{Status: mcbp.StatusBusy}
 
 func TestRulesCount(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Match: received(aSet), After: 2, Times: 3, Do: busy})
-	assert.Equal(t, "..xxx..", s.victim.refused(7))
+	assert.Equal(t, "..xxx..", s.victim.refusalPattern(7))
 	assert.Equal(t, 3, f.Count())
-	assert.Equal(t, "...", s.admin.refused(3), "of another name")
+	assert.Equal(t, "...", s.admin.refusalPattern(3), "of another name")
 }
 
 func TestRandomRulesAreReproducible(t *testing.T) {
 	draw := func(seed uint64) string {
-		s := stageOf(t, fault.NewScript(seed))
+		s := scriptedNodeOf(t, fault.NewScript(seed))
 		s.add(fault.Rule{Match: received(aSet), Probability: 0.5, Do: busy})
-		return s.victim.refused(40)
+		return s.victim.refusalPattern(40)
 	}
 	first := draw(1)
 	assert.Contains(t, first, "x")
@@ -179,7 +181,7 @@ func TestRandomRulesAreReproducible(t *testing.T) {
 }
 
 func TestTheFirstDueRuleFires(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.add(fault.Rule{Name: "one", Match: received(aSet), Times: 1, Do: busy})
 	two := s.add(fault.Rule{Name: "two", Match: received(aSet), After: 1, Do: fault.Answer{Status: mcbp.StatusNoMemory}})
 	for _, want := range []mcbp.Status{mcbp.StatusBusy, mcbp.StatusSuccess, mcbp.StatusNoMemory} {
@@ -189,7 +191,7 @@ func TestTheFirstDueRuleFires(t *testing.T) {
 }
 
 func TestRulesMatchByConnectionAndFrame(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.admin.setVBucket(8, mcbp.VBucketActive)
 	peer := s.victim.socket.LocalAddr().String()
 	for name, m := range map[string]fault.Match{
@@ -204,7 +206,7 @@ func TestRulesMatchByConnectionAndFrame(t *testing.T) {
 	} {
 		m.Direction = fault.Received
 		f := s.add(fault.Rule{Match: m, Do: busy})
-		assert.Equal(t, "x", s.victim.refused(1), name)
+		assert.Equal(t, "x", s.victim.refusalPattern(1), name)
 		f.Remove()
 	}
 	for name, m := range map[string]fault.Match{
@@ -225,7 +227,7 @@ func TestRulesMatchByConnectionAndFrame(t *testing.T) {
 			m.Direction = fault.Received
 		}
 		f := s.add(fault.Rule{Match: m, Do: busy})
-		assert.Equal(t, ".", s.victim.refused(1), name)
+		assert.Equal(t, ".", s.victim.refusalPattern(1), name)
 		assert.Zero(t, f.Count(), name)
 		f.Remove()
 	}
@@ -233,7 +235,7 @@ func TestRulesMatchByConnectionAndFrame(t *testing.T) {
 
 // An answer matches by its request's vbucket, and by its status.
 func TestRulesMatchResponses(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.admin.setVBucket(8, mcbp.VBucketActive)
 	f := s.add(fault.Rule{
 		Match: fault.Match{Direction: fault.Sent, VBuckets: []uint16{8}, Statuses: []mcbp.Status{mcbp.StatusKeyNotFound}}, Do: busy,
@@ -280,11 +282,11 @@ func TestRulesMatchProducerOrConsumer(t *testing.T) {
 }
 
 func TestWaitingForAFaultEnds(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Name: "mine", Match: received(aSet), Do: busy})
 	done := make(chan error)
 	go func() { done <- f.Wait(t.Context(), 2) }()
-	s.victim.refused(2)
+	s.victim.refusalPattern(2)
 	require.NoError(t, <-done)
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -298,13 +300,13 @@ func TestWaitingForAFaultEnds(t *testing.T) {
 	f.Remove()
 	require.ErrorContains(t, <-done, "was removed; it struck 2 times, not 3")
 	f.Remove()
-	assert.Equal(t, "..", s.victim.refused(2))
+	assert.Equal(t, "..", s.victim.refusalPattern(2))
 }
 
 // Memory is bounded: for old strikes, and for requests that are never answered.
 func TestAScriptKeepsALimitedMemory(t *testing.T) {
 	const many = 10_000
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Match: received(aSet), Do: fault.NoAnswer{}})
 	for i := range many {
 		s.victim.send(setPacket(7, "k", "v"))
@@ -357,10 +359,10 @@ func TestRulesComeAndGoUnderTraffic(t *testing.T) {
 
 // A node can be closed while faults hold everything up and connections come and go, and leaves nothing behind.
 func TestAStalledNodeCanBeClosed(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	for _, r := range []fault.Rule{
 		{Match: received(aSet), Do: fault.StopReading{}},
-		{Match: sent(aGet), Do: fault.Delay{For: patience * 100}},
+		{Match: sent(aGet), Do: fault.Delay{For: testTimeout * 100}},
 	} {
 		f := s.add(r)
 		c := s.loginVictim()

@@ -32,7 +32,7 @@ func sent(m fault.Match) fault.Match     { m.Direction = fault.Sent; return m }
 
 func TestDelay(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		f := s.add(fault.Rule{Match: match, Do: fault.Delay{For: time.Hour}})
 		before := s.victim.send(noop())
 		set := s.victim.send(setPacket(7, "k", "v"))
@@ -52,7 +52,7 @@ func TestDelay(t *testing.T) {
 
 func TestDrop(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Drop{}, Times: 1})
 		s.victim.send(setPacket(7, "k", "v"))
 		s.victim.ping()
@@ -63,7 +63,7 @@ func TestDrop(t *testing.T) {
 
 func TestDuplicate(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Duplicate{Copies: 2}, Times: 1})
 		set := s.victim.send(setPacket(7, "k", "v"))
 		for range 3 {
@@ -80,7 +80,7 @@ func TestDuplicate(t *testing.T) {
 
 func TestHoldReordersAcrossSockets(t *testing.T) {
 	for _, match := range []fault.Match{received(aGet), sent(aGet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.admin.set(7, "k", "old")
 		f := s.add(fault.Rule{Match: match, Do: fault.Hold{Until: sent(aSet)}})
 		get := s.victim.send(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")})
@@ -101,7 +101,7 @@ func TestHoldReordersAcrossSockets(t *testing.T) {
 }
 
 func TestAHoldEnds(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	get := &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")}
 	f := s.add(fault.Rule{Match: received(aGet), Do: fault.Hold{Until: sent(aSet), AtMost: time.Millisecond}})
 	s.victim.do(get)
@@ -119,7 +119,7 @@ func TestAHoldEnds(t *testing.T) {
 
 func TestAnswer(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Answer{Status: mcbp.StatusBusy}, Times: 1})
 		first := s.victim.send(noop())
 		set := s.victim.send(setPacket(7, "k", "v"))
@@ -141,7 +141,7 @@ func TestTheAnswerActionOnAReceivedFrame(t *testing.T) {
 }
 
 func TestNoAnswer(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.add(fault.Rule{Match: fault.Match{Opcodes: []mcbp.Opcode{mcbp.OpSet, mcbp.OpStat}}, Do: fault.NoAnswer{}, Times: 2})
 	s.victim.send(setPacket(7, "k", "v"))
 	s.victim.send(&mcbp.Packet{Opcode: mcbp.OpStat, Key: []byte("vbucket-details")})
@@ -153,7 +153,7 @@ func TestNoAnswer(t *testing.T) {
 
 func TestCloseWithFIN(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Close{}})
 		first := s.victim.send(noop())
 		more := bytes.Repeat(noop().Frame(), 10_000) // otherwise unhandled bytes would turn the close into a reset
@@ -170,7 +170,7 @@ func TestCloseWithFIN(t *testing.T) {
 
 func TestCloseWithRST(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Close{How: fault.RST}})
 		s.victim.send(setPacket(7, "k", "v"))
 		_, err := s.victim.tryRead()
@@ -180,7 +180,7 @@ func TestCloseWithRST(t *testing.T) {
 
 func TestCloseOneHalf(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: match, Do: fault.Close{How: fault.Half}, Times: 1})
 		s.victim.send(setPacket(7, "k", "v"))
 		_, err := s.victim.tryRead()
@@ -191,7 +191,7 @@ func TestCloseOneHalf(t *testing.T) {
 }
 
 func TestStopReading(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Match: aSet, Do: fault.StopReading{}, Times: 1})
 	first := s.victim.send(noop())
 	set := s.victim.send(setPacket(7, "k", "victim"))
@@ -205,13 +205,13 @@ func TestStopReading(t *testing.T) {
 }
 
 func TestTrickle(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Match: sent(aGet), Do: fault.Trickle{Bytes: 5, Every: time.Hour}, Times: 1})
 	s.admin.set(7, "k", "a value that is somewhat longer")
 	get := s.victim.send(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")})
 	happened(t, f, 1)
 	b := make([]byte, 100)
-	require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(patience)))
+	require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(testTimeout)))
 	n, err := s.victim.socket.Read(b)
 	require.NoError(t, err)
 	assert.Equal(t, 5, n)
@@ -226,11 +226,11 @@ func TestTrickle(t *testing.T) {
 func TestGarbage(t *testing.T) {
 	var seen [2][]byte
 	for i := range seen {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: sent(aGet), Do: fault.Garbage{Bytes: 40}, Times: 1})
 		s.victim.send(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")})
 		seen[i] = make([]byte, 40)
-		require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(patience)))
+		require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(testTimeout)))
 		_, err := io.ReadFull(s.victim.socket, seen[i])
 		require.NoError(t, err)
 		_, _, err = mcbp.Parse(seen[i], 1<<31)
@@ -243,11 +243,11 @@ func TestGarbage(t *testing.T) {
 
 func TestTruncatedFrame(t *testing.T) {
 	for bytes, want := range map[int]int{0: 23, 7: 7, 1000: 24} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: sent(aGet), Do: fault.Truncate{Bytes: bytes}})
 		s.victim.send(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")})
 		s.victim.send(noop())
-		require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(patience)))
+		require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(testTimeout)))
 		all, err := io.ReadAll(s.victim.socket)
 		require.NoError(t, err)
 		assert.Len(t, all, want)
@@ -256,11 +256,11 @@ func TestTruncatedFrame(t *testing.T) {
 
 func TestHugeLength(t *testing.T) {
 	for body, want := range map[uint32]uint32{0: 1<<32 - 1, 70 << 20: 70 << 20} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		s.add(fault.Rule{Match: sent(aGet), Do: fault.HugeLength{Body: body}})
 		s.victim.send(&mcbp.Packet{Opcode: mcbp.OpGet, VBucket: 7, Key: []byte("k")})
 		header := make([]byte, mcbp.HeaderLen)
-		require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(patience)))
+		require.NoError(t, s.victim.socket.SetReadDeadline(time.Now().Add(testTimeout)))
 		_, err := io.ReadFull(s.victim.socket, header)
 		require.NoError(t, err)
 		assert.Equal(t, want, binary.BigEndian.Uint32(header[8:]))
@@ -268,7 +268,7 @@ func TestHugeLength(t *testing.T) {
 }
 
 func TestWrongOpaque(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.add(fault.Rule{Match: sent(aSet), Do: fault.Opaque{To: mcbp.Opaque{1, 2, 3, 4}}, Times: 1})
 	s.victim.send(setPacket(7, "k", "v"))
 	s.victim.expect(mcbp.Opaque{1, 2, 3, 4}, mcbp.StatusSuccess)
@@ -278,7 +278,7 @@ func TestWrongOpaque(t *testing.T) {
 }
 
 func TestStaleOpaqueOfAnAnswer(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	f := s.add(fault.Rule{Match: sent(aSet), Do: fault.StaleOpaque{}})
 	first := s.victim.set(7, "k", "v").Opaque()
 	assert.Zero(t, f.Count(), "there was none before")
@@ -324,7 +324,7 @@ func TestRefuseRollback(t *testing.T) {
 }
 
 func TestFalsifiedSeqnos(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.admin.setVBucket(8, mcbp.VBucketActive)
 	for range 5 {
 		s.admin.set(7, "k", "v")
@@ -364,7 +364,7 @@ func TestFalsifiedFailoverLogOfAStream(t *testing.T) {
 	for vb, want := range map[uint16]uint64{7: 9, 8: 0} {
 		at := p.r.position()
 		p.r.open(vb, 0)
-		f, _ := p.r.await("the answer", at, func(s seen) bool {
+		f, _ := p.r.await("the answer", at, func(s relayedFrame) bool {
 			return s.frame.Opcode() == mcbp.OpDCPStreamReq && s.frame.IsResponse()
 		})
 		m := parsed(t, mcbp.ParseStreamRequestAnswer, f)
@@ -373,7 +373,7 @@ func TestFalsifiedFailoverLogOfAStream(t *testing.T) {
 }
 
 func TestSlowDisk(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.admin.set(7, "k", "v")
 	other := addRule(t, s.script, fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.SlowDisk{}})
 	reads := addRule(t, s.script, fault.Rule{Do: fault.SlowDisk{Kinds: []kvnode.DiskKind{kvnode.DiskRead}}})
@@ -447,7 +447,7 @@ func TestFullDisk(t *testing.T) {
 }
 
 func TestPauseOfANode(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.node.Pause()
 	s.node.Pause()
 	set := s.victim.send(setPacket(7, "k", "v"))
@@ -508,7 +508,7 @@ func TestAPausedNodeAcceptsNobody(t *testing.T) {
 
 func TestAFrameTriggersAPause(t *testing.T) {
 	for _, match := range []fault.Match{received(aSet), sent(aSet)} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		f := s.add(fault.Rule{Match: match, Do: fault.Pause{}, Times: 1})
 		set, ping := setPacket(7, "k", "v"), noop()
 		set.Opaque, ping.Opaque = mcbp.Opaque{1}, mcbp.Opaque{2}
@@ -535,9 +535,9 @@ func TestAFrameTriggersAPause(t *testing.T) {
 func TestDisconnectANode(t *testing.T) {
 	script := fault.NewScript(1)
 	n0, n1 := startNode(t, "n0", scripted(script)), startNode(t, "n1", scripted(script))
-	spared, there := login(t, n0), login(t, n1)
+	spared, present := login(t, n0), login(t, n1)
 	cut := addRule(t, script, fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.Cut{}})
-	_, err := there.tryRead()
+	_, err := present.tryRead()
 	require.ErrorIs(t, err, syscall.ECONNRESET)
 	later, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", n1.Addr())
 	if err == nil { // otherwise it was reset before the dialer returned
@@ -557,7 +557,7 @@ func TestDisconnectANode(t *testing.T) {
 
 // A connection is only cut by its name once it has sent its name.
 func TestDisconnectByConnectionName(t *testing.T) {
-	s := stageFor(t)
+	s := scriptedNodeFor(t)
 	s.add(fault.Rule{Do: fault.Cut{}})
 	_, err := s.victim.tryRead()
 	require.ErrorIs(t, err, syscall.ECONNRESET)
@@ -571,7 +571,7 @@ func TestDisconnectByConnectionName(t *testing.T) {
 // A rule only ends the pauses that it started.
 func TestARuleEndsItsOwnPausesOnly(t *testing.T) {
 	for _, do := range []fault.Pause{{}, {For: time.Hour}} {
-		s := stageFor(t)
+		s := scriptedNodeFor(t)
 		f := s.add(fault.Rule{Match: received(aSet), Do: do})
 		for range 2 {
 			set := s.victim.send(setPacket(7, "k", "v"))
@@ -601,7 +601,7 @@ func TestARuleEndsItsOwnPausesOnly(t *testing.T) {
 	}
 }
 
-func ends(frames []seen, vb uint16) (story []string) {
+func ends(frames []relayedFrame, vb uint16) (story []string) {
 	for _, s := range frames {
 		if s.from != kvnode.RoleProducer || s.frame.IsResponse() && s.frame.Opcode() != mcbp.OpDCPStreamReq {
 			continue
@@ -651,7 +651,7 @@ func TestEndAStreamBeforeOrAfterAnyStep(t *testing.T) {
 			request, _ := p.r.await("the request", at, isRequest(mcbp.OpDCPStreamReq, 7))
 			assert.Equal(t, request.Opaque(), m.Opaque)
 			p.r.inject(kvnode.RoleProducer, (&mcbp.Packet{Opcode: mcbp.OpDCPNoop, Opaque: mcbp.Opaque{probeMark}}).Frame())
-			_, next = p.r.await("what is behind it", next, func(s seen) bool { return s.frame.Opaque() == mcbp.Opaque{probeMark} })
+			_, next = p.r.await("what is behind it", next, func(s relayedFrame) bool { return s.frame.Opaque() == mcbp.Opaque{probeMark} })
 			assert.Equal(t, c.want, ends(p.r.frames(at)[:next-at], 7))
 
 			p.a.set(7, "later", "v") // not received by anybody

@@ -198,7 +198,7 @@ func (c *conn) getFragment(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	return c.answer(f, mcbp.StatusKeyNotFound)
 }
 
-// releaseSnapshot answers RELEASE_SNAPSHOT. A running download is forgotten, but goes on.
+// releaseSnapshot answers RELEASE_SNAPSHOT. A running download is forgotten, but continues.
 func (c *conn) releaseSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	b.snapshots.mu.Lock()
 	defer b.snapshots.mu.Unlock()
@@ -215,7 +215,7 @@ func (c *conn) releaseSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
 
 // loadSnapshot answers a SET_VBUCKET with use_snapshot. It answers when the new copy is on disk.
 func (c *conn) loadSnapshot(b *bucket, f mcbp.Frame) *mcbp.Packet {
-	status := b.managed()
+	status := b.markManaged()
 	if status == mcbp.StatusSuccess {
 		status = b.copyFromSnapshot(f.VBucket(), mcbp.VBucketState(f.Extras()[0]))
 	}
@@ -248,7 +248,7 @@ func (b *bucket) copyFromSnapshot(vb uint16, state mcbp.VBucketState) mcbp.Statu
 		return mcbp.StatusInternalError
 	}
 	h.State, h.Topology = state, nil
-	v := restored(b, vb, h, items, true)
+	v := restoreVBucket(b, vb, h, items, true)
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.disk, v.nonResident = neverPersisted(), v.items.documents
@@ -256,7 +256,7 @@ func (b *bucket) copyFromSnapshot(vb uint16, state mcbp.VBucketState) mcbp.Statu
 		v.unknownUpTo = v.high
 	}
 	b.vbs[vb].Store(v)
-	v.changed()
+	v.markDirty()
 	return mcbp.StatusSuccess
 }
 
@@ -273,9 +273,9 @@ func readSnapshot(path string, vb uint16) (header, []*item, error) {
 	return c.header, items, err
 }
 
-// known returns the newest version of a key, as far as clients can see it. With value eviction, an engine expects all keys to be in memory, and
+// visibleVersion returns the newest version of a key, as far as clients can see it. With value eviction, an engine expects all keys to be in memory, and
 // so overlooks those that came in a snapshot until it restarts. The caller holds mu.
-func (v *vbucket) known(key string) *item {
+func (v *vbucket) visibleVersion(key string) *item {
 	if it := v.items.get(key); it != nil && it.seqno > v.unknownUpTo {
 		return it
 	}
@@ -345,13 +345,13 @@ func statSnapshotDetails(b *bucket, s stats, _ []string) mcbp.Status {
 		}
 	}
 	for vb, err := range b.snapshots.downloads {
-		is := map[string]string{"state": "Finished"}
+		current := map[string]string{"state": "Finished"}
 		if errors.Is(*err, errRunning) {
-			is["state"] = "DownloadFiles"
+			current["state"] = "DownloadFiles"
 		} else if *err != nil {
-			is["state"], is["error"] = "Failed", (*err).Error()
+			current["state"], current["error"] = "Failed", (*err).Error()
 		}
-		s.add(fmt.Sprintf("vb_%d:download", vb), string(mustMarshal(is)))
+		s.add(fmt.Sprintf("vb_%d:download", vb), string(mustMarshal(current)))
 	}
 	return mcbp.StatusSuccess
 }

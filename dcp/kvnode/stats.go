@@ -154,7 +154,7 @@ type vbucketStats struct {
 func (v *vbucket) stats() vbucketStats {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	st := vbucketStats{state: v.state, topology: "null", high: v.high, persisted: v.persisted(), uuid: v.log.uuid(), cas: v.lastCAS}
+	st := vbucketStats{state: v.state, topology: "null", high: v.high, persisted: v.persistedSeqno(), uuid: v.log.uuid(), cas: v.lastCAS}
 	st.documents, st.nonResident, st.size = v.items.documents, min(v.nonResident, v.items.documents), v.items.size
 	st.visible, st.prepared, st.completed = v.visible, v.durability.highPrepared, v.durability.highCompleted
 	st.diskStart, st.diskEnd = v.persistedSnapshot()
@@ -308,7 +308,7 @@ type operations struct{ hits, misses, sets, deletes atomic.Uint64 }
 func statGeneral(b *bucket, s stats, _ []string) mcbp.Status {
 	s.general(b.node)
 	s.storage(b)
-	s.add("ep_degraded_mode", strconv.FormatBool(b.degraded()))
+	s.add("ep_degraded_mode", strconv.FormatBool(b.isDegraded()))
 	s.addUint("ep_max_vbuckets", uint64(len(b.vbs)))
 	quota, used := uint64(b.quota.Load()), uint64(max(b.memory.Load(), 0))
 	s.addUint("ep_max_size", quota)
@@ -403,7 +403,7 @@ func (b *bucket) collectionStats() map[uint32]collectionStats {
 // countInto adds the copy's documents by collection. The caller holds mu.
 func (v *vbucket) countInto(found map[uint32]collectionStats) {
 	for _, e := range v.items.newestFirst() {
-		if it := e.item(); it.live() {
+		if it := e.item(); it.isLive() {
 			id := collectionOf(it.key)
 			found[id] = collectionStats{found[id].items + 1, found[id].bytes + uint64(it.size())}
 		}
@@ -610,7 +610,7 @@ func digest(entries []entry) string {
 	var sum [sha256.Size]byte
 	for _, e := range entries {
 		it := e.item()
-		if !it.live() {
+		if !it.isLive() {
 			continue
 		}
 		h.Reset()

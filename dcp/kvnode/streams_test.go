@@ -53,7 +53,7 @@ func TestReusingANameClosesTheConnectionOfEitherRole(t *testing.T) {
 	n := startNode(t, "n1")
 	older := openDCP(t, n, kvnode.RoleProducer, testLink, "")
 	openDCP(t, n, kvnode.RoleConsumer, testLink, "n1")
-	older.closed()
+	older.awaitClosed()
 }
 
 func TestControls(t *testing.T) {
@@ -469,7 +469,7 @@ func TestNoops(t *testing.T) {
 		p.write(mcbp.Response(f, mcbp.StatusSuccess).Frame())
 	}
 	require.Equal(t, mcbp.OpDCPNoop, p.read().Opcode())
-	assert.Empty(t, p.closed(), "no second NOOP while the first is unanswered, and the connection closes")
+	assert.Empty(t, p.awaitClosed(), "no second NOOP while the first is unanswered, and the connection closes")
 }
 
 // A silent producer is disconnected, however long the consumer was idle.
@@ -479,7 +479,7 @@ func TestASilentProducerIsDisconnected(t *testing.T) {
 	login(t, n).setVBucket(7, mcbp.VBucketReplica)
 	c := openDCP(t, n, kvnode.RoleConsumer, testLink, "")
 	c.asks(0)
-	c.closed()
+	c.awaitClosed()
 }
 
 // Streams from a copy that rolls back end first, because their consumers have changes that are about to be removed.

@@ -32,16 +32,16 @@ func (c *conn) subdocCommand(b *bucket, f mcbp.Frame) *mcbp.Packet {
 
 // lookupParts answers a request that changes nothing.
 func (c *conn) lookupParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Packet {
-	look := (*vbucket).read
+	find := (*vbucket).read
 	switch deleted := r.has(mcbp.SubdocAccessDeleted); {
 	case r.has(mcbp.SubdocReplica) && deleted:
-		look = (*vbucket).newestReplica
+		find = (*vbucket).newestReplica
 	case r.has(mcbp.SubdocReplica):
-		look = (*vbucket).readReplica
+		find = (*vbucket).readReplica
 	case deleted:
-		look = (*vbucket).readDeleted
+		find = (*vbucket).readDeleted
 	}
-	it, status := c.find(b, f, look)
+	it, status := c.find(b, f, find)
 	if status != mcbp.StatusSuccess {
 		return c.refuse(f, status)
 	}
@@ -56,13 +56,13 @@ func (c *conn) lookupParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		return c.answer(f, status)
 	}
 	if r.single {
-		return c.part(f, d, &r.paths[0])
+		return c.singlePathResponse(f, d, &r.paths[0])
 	}
-	return c.parts(f, d, r.paths)
+	return c.multiPathResponse(f, d, r.paths)
 }
 
-// part answers with the value at one path.
-func (c *conn) part(f mcbp.Frame, d *openDocument, path *subdocPath) *mcbp.Packet {
+// singlePathResponse answers with the value at one path.
+func (c *conn) singlePathResponse(f mcbp.Frame, d *openDocument, path *subdocPath) *mcbp.Packet {
 	found, status := d.lookup(path)
 	if status != mcbp.StatusSuccess {
 		return c.answer(f, status)
@@ -81,8 +81,8 @@ func (c *conn) part(f mcbp.Frame, d *openDocument, path *subdocPath) *mcbp.Packe
 // maxParts bounds an answer, because paths can name the same part more than once.
 const maxParts = 3 * maxValue
 
-// parts answers with a status and a value for each path.
-func (c *conn) parts(f mcbp.Frame, d *openDocument, paths []subdocPath) *mcbp.Packet {
+// multiPathResponse answers with a status and a value for each path.
+func (c *conn) multiPathResponse(f mcbp.Frame, d *openDocument, paths []subdocPath) *mcbp.Packet {
 	p := mcbp.Response(f, mcbp.StatusSuccess)
 	for i := range paths {
 		found, status := d.lookup(&paths[i])
@@ -120,7 +120,7 @@ func (v *vbucket) readDeleted(key string, now time.Time) (*item, mcbp.Status) {
 	if status != mcbp.StatusKeyNotFound {
 		return it, status
 	}
-	if it, status = v.newest(key, now); status == mcbp.StatusSuccess && it.expiredAt(now) {
+	if it, status = v.newest(key, now); status == mcbp.StatusSuccess && it.isExpiredAt(now) {
 		return nil, mcbp.StatusKeyNotFound
 	}
 	return it, status
@@ -133,8 +133,8 @@ func (v *vbucket) newestReplica(key string, now time.Time) (*item, mcbp.Status) 
 	if v.deleted || v.state != mcbp.VBucketReplica {
 		return nil, mcbp.StatusNotMyVBucket
 	}
-	it := v.known(key)
-	if it == nil || it.expiredAt(now) {
+	it := v.visibleVersion(key)
+	if it == nil || it.isExpiredAt(now) {
 		return nil, mcbp.StatusKeyNotFound
 	}
 	return it, mcbp.StatusSuccess
@@ -372,7 +372,7 @@ func (p *subdocPath) checkXattr(rule subdocRule, xattrs bool) mcbp.Status {
 	case p.has(mcbp.SubdocExpandMacros) && !isMacro(string(p.value)):
 		return mcbp.StatusSubdocUnknownMacro
 	}
-	if _, encoded, is := strings.Cut(string(p.value), binaryPrefix); is && !p.has(mcbp.SubdocBinary) {
+	if _, encoded, ok := strings.Cut(string(p.value), binaryPrefix); ok && !p.has(mcbp.SubdocBinary) {
 		encoded, _, _ = strings.Cut(encoded, `"`)
 		if _, err := base64.StdEncoding.DecodeString(encoded); err != nil {
 			return mcbp.StatusXattrInvalid
@@ -441,7 +441,7 @@ func (it *item) open(uuid uint64, now time.Time) (*openDocument, mcbp.Status) {
 
 // split returns the section with the extended attributes, if there is one, and the body. Both are uncompressed.
 func (it *item) split() (section, body []byte, status mcbp.Status) {
-	value, status := plain(it.value, it.datatype)
+	value, status := decompress(it.value, it.datatype)
 	if status != mcbp.StatusSuccess || it.datatype&mcbp.DatatypeXattr == 0 {
 		return nil, value, status
 	}
@@ -455,9 +455,9 @@ func (it *item) split() (section, body []byte, status mcbp.Status) {
 // isJSON reports whether a body counts as JSON.
 func isJSON(body []byte) bool { return len(body) > 0 && json.Valid(body) && utf8.Valid(body) }
 
-// judge returns the datatype of a client's value. Whether it is JSON depends on the value, not on what the client says.
-func judge(value []byte, datatype mcbp.Datatype) (mcbp.Datatype, mcbp.Status) {
-	body, status := plain(value, datatype)
+// detectDatatype returns the datatype of a client's value. Whether it is JSON depends on the value, not on what the client says.
+func detectDatatype(value []byte, datatype mcbp.Datatype) (mcbp.Datatype, mcbp.Status) {
+	body, status := decompress(value, datatype)
 	if status != mcbp.StatusSuccess {
 		return 0, mcbp.StatusInvalid
 	}
@@ -501,9 +501,9 @@ const binaryPrefix = "cb-content-base64-encoded:"
 
 // decodeBinary returns the value of such an attribute.
 func decodeBinary(text []byte) ([]byte, mcbp.Status) {
-	encoded, is := strings.CutPrefix(string(text), `"`+binaryPrefix)
+	encoded, ok := strings.CutPrefix(string(text), `"`+binaryPrefix)
 	value, err := base64.StdEncoding.DecodeString(strings.TrimSuffix(encoded, `"`))
-	if !is || err != nil {
+	if !ok || err != nil {
 		return nil, mcbp.StatusSubdocNotBinary
 	}
 	return value, mcbp.StatusSuccess
@@ -547,7 +547,7 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 			return c.refuse(f, status)
 		}
 		if !r.has(mcbp.SubdocAdd) {
-			if old, status = old.unmasked(f.CAS()); status != mcbp.StatusSuccess {
+			if old, status = old.checkLock(f.CAS()); status != mcbp.StatusSuccess {
 				return c.refuse(f, status)
 			}
 		}
@@ -565,7 +565,7 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		}
 		// Engines only use a plain deletion if it removes attributes, and none remain.
 		removes := it.deleted && len(it.value) == 0 && old != nil && old.datatype&mcbp.DatatypeXattr != 0
-		if b.degraded() && !removes {
+		if b.isDegraded() && !removes {
 			return c.answer(f, mcbp.StatusTemporaryFailure)
 		}
 		it.key = key
@@ -576,7 +576,7 @@ func (c *conn) changeParts(b *bucket, f mcbp.Frame, r *subdocRequest) *mcbp.Pack
 		it, uuid, status := c.put(v, mcbp.OpSubdocMultiMutation, it, condition, durability, now, d.stamp)
 		switch {
 		case status == mcbp.StatusSuccess:
-			return c.changedParts(r, d.answersDeleted(r), c.changed(f, it, uuid), results)
+			return c.subdocMutationResponse(r, d.answersDeleted(r), c.mutationResponse(f, it, uuid), results)
 		case status != mcbp.StatusKeyExists || f.CAS() != 0:
 			return c.refuse(f, status)
 		}
@@ -730,8 +730,8 @@ func (c *conn) refuseChange(f mcbp.Frame, r *subdocRequest, failed int, status m
 	return p
 }
 
-// changedParts completes the answer to a change with the results of its commands.
-func (c *conn) changedParts(r *subdocRequest, deleted bool, p *mcbp.Packet, results [][]byte) *mcbp.Packet {
+// subdocMutationResponse completes the answer to a change with the results of its commands.
+func (c *conn) subdocMutationResponse(r *subdocRequest, deleted bool, p *mcbp.Packet, results [][]byte) *mcbp.Packet {
 	if deleted {
 		p.Status = mcbp.StatusSubdocSuccessDeleted
 	}
@@ -753,14 +753,14 @@ func (c *conn) changedParts(r *subdocRequest, deleted bool, p *mcbp.Packet, resu
 // system attributes.
 func (it *item) inherit(old *item) mcbp.Status {
 	if it.deleted {
-		it.value, it.datatype = old.remains()
+		it.value, it.datatype = old.tombstoneValue()
 		return mcbp.StatusSuccess
 	}
 	section, _, status := old.split()
 	if status != mcbp.StatusSuccess {
 		return status
 	}
-	body, status := plain(it.value, it.datatype)
+	body, status := decompress(it.value, it.datatype)
 	if status != mcbp.StatusSuccess {
 		return status
 	}
@@ -768,8 +768,8 @@ func (it *item) inherit(old *item) mcbp.Status {
 	return mcbp.StatusSuccess
 }
 
-// remains returns the part of a document that its tombstone keeps: the system attributes.
-func (it *item) remains() ([]byte, mcbp.Datatype) {
+// tombstoneValue returns the part of a document that its tombstone keeps: the system attributes.
+func (it *item) tombstoneValue() ([]byte, mcbp.Datatype) {
 	if it.datatype&mcbp.DatatypeXattr == 0 {
 		return nil, 0
 	}

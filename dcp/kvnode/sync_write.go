@@ -9,7 +9,7 @@ import (
 )
 
 // Until a durable write is decided (durability_machine.go) it is a prepare: a version with a seqno that is streamed, counted and stored like a document, but kept separately and invisible to readers. A commit turns it into the document, with a new seqno. An abort leaves a mark in its place,
-// because every copy with the prepare must hear of it, however long it was away. The next version of the key removes the mark.
+// because every copy with the prepare must learn of it, however long it was away. The next version of the key removes the mark.
 
 // defaultDurabilityTimeout applies to durable writes without a timeout.
 const defaultDurabilityTimeout = 30 * time.Second
@@ -112,14 +112,14 @@ func (v *vbucket) prepare(op mcbp.Opcode, it *item, cas uint64, now, deadline ti
 	switch {
 	case status != mcbp.StatusSuccess:
 		return nil, status
-	case !v.durability.possible():
+	case !v.durability.isPossible():
 		return nil, mcbp.StatusDurabilityImpossible
 	}
 	if status = v.accepts(op, it, cas, now); status != mcbp.StatusSuccess {
 		return nil, status
 	}
 	if it.deleted {
-		if status = v.bucket.room(it.size()); status != mcbp.StatusSuccess {
+		if status = v.bucket.checkQuota(it.size()); status != mcbp.StatusSuccess {
 			return nil, status
 		}
 	}
@@ -143,9 +143,9 @@ func (v *vbucket) pending(key string) *item {
 	return nil
 }
 
-// recommits reports whether readers of a key have to wait: it has a prepare from before this copy became active, which
+// isRecommitting reports whether readers of a key have to wait: it has a prepare from before this copy became active, which
 // some client may already know as committed. The caller holds mu.
-func (v *vbucket) recommits(key string) bool {
+func (v *vbucket) isRecommitting(key string) bool {
 	p := v.pending(key)
 	return p != nil && v.writers[p.seqno] == nil
 }
@@ -163,11 +163,11 @@ func (v *vbucket) holdUntil(it *item, deadline time.Time) {
 	if it.kind == prepared {
 		v.durability.prepare(preparedWrite{seqno: it.seqno, key: it.key, level: it.level, deadline: deadline})
 	} else {
-		v.durability.completed(it.prior)
+		v.durability.recordCompletion(it.prior)
 	}
 	v.advance(it.seqno)
 	if it.kind == prepared && v.durability.needsDisk(it.level) {
-		v.hurry()
+		v.expedite()
 	}
 }
 
@@ -175,7 +175,7 @@ func (v *vbucket) holdUntil(it *item, deadline time.Time) {
 func (v *vbucket) endPrepare(old *item) {
 	v.items.unmark(old.key)
 	if old.kind == prepared {
-		v.durability.completed(old.seqno)
+		v.durability.recordCompletion(old.seqno)
 	}
 }
 
@@ -201,9 +201,9 @@ func (v *vbucket) progress() {
 	case v.high < v.snapEnd:
 		complete = v.snapStart
 	default:
-		v.durability.ended(min(v.snapCompleted, v.high))
+		v.durability.raiseCompleted(min(v.snapCompleted, v.high))
 	}
-	v.durability.reached(complete, v.persisted())
+	v.durability.recordProgress(complete, v.persistedSeqno())
 	for _, end := range v.durability.decide(time.Now()) {
 		v.end(end)
 	}
@@ -235,14 +235,14 @@ func (v *vbucket) release(seqno uint64, status mcbp.Status) {
 	close(w.done)
 }
 
-// roleChanged is called after a change of state or topology. If this copy is no longer active, clients waiting for
+// handleRoleChanged is called after a change of state or topology. If this copy is no longer active, clients waiting for
 // writes are told that the outcome is unknown. The caller holds mu.
-func (v *vbucket) roleChanged() {
+func (v *vbucket) handleRoleChanged() {
 	active := v.state == mcbp.VBucketActive && !v.deleted
 	if active {
 		v.followManifest()
 	}
-	v.durability.assume(active, chainsOf(v.topology))
+	v.durability.setRole(active, chainsOf(v.topology))
 	if !active {
 		for seqno := range v.writers {
 			v.release(seqno, mcbp.StatusSyncWriteAmbiguous)
@@ -301,8 +301,8 @@ func (v *vbucket) acknowledge() {
 	}
 }
 
-// acknowledged handles a replica's acknowledgement. Only replicas with a name in topologies count.
-func (p *producer) acknowledged(f mcbp.Frame) {
+// handleAck handles a replica's acknowledgement. Only replicas with a name in topologies count.
+func (p *producer) handleAck(f mcbp.Frame) {
 	s := p.streams[f.VBucket()]
 	m, err := mcbp.ParseSeqnoMessage(f)
 	switch {
@@ -311,17 +311,17 @@ func (p *producer) acknowledged(f mcbp.Frame) {
 	case s == nil || s.ending() || s.request.Opaque != f.Opaque() || s.node == "":
 		// It is late, or its sender does not count.
 	default:
-		s.vb.acknowledged(s, m.Seqno)
+		s.vb.handleAck(s, m.Seqno)
 	}
 }
 
-func (v *vbucket) acknowledged(s *activeStream, seqno uint64) {
+func (v *vbucket) handleAck(s *activeStream, seqno uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !slices.Contains(v.streams, s) {
 		return // its vbucket has ended it meanwhile
 	}
-	v.durability.acknowledged(s.node, min(seqno, s.sent.Load()))
+	v.durability.recordAck(s.node, min(seqno, s.sent.Load()))
 	v.progress()
 }
 
@@ -338,8 +338,8 @@ func prepareOf(m mcbp.Prepare) *item {
 	return it
 }
 
-// completion applies the active's decision on a durable write. The consumer is locked.
-func (c *consumer) completion(s *passiveStream, m mcbp.Completion) mcbp.Status {
+// handleCompletion applies the active's decision on a durable write. The consumer is locked.
+func (c *consumer) handleCompletion(s *passiveStream, m mcbp.Completion) mcbp.Status {
 	key, status := c.documentKey(s.vb, m.Key)
 	if status != mcbp.StatusSuccess {
 		return status
@@ -371,7 +371,7 @@ func (c *consumer) completion(s *passiveStream, m mcbp.Completion) mcbp.Status {
 func (s *activeStream) encodeSyncWrite(b []byte, it *item, key []byte) []byte {
 	switch it.kind {
 	case prepared:
-		value, datatype := s.p.shown(it)
+		value, datatype := s.p.visibleValue(it)
 		m := mcbp.Prepare{
 			VBucket: s.vb.id, Opaque: s.request.Opaque, Datatype: datatype, CAS: it.cas, BySeqno: it.seqno, RevSeqno: it.rev,
 			Flags: it.flags, Expiration: it.expiry, Deleted: it.deleted, Level: it.level, Key: key, Value: value,
@@ -404,7 +404,7 @@ func (s *activeStream) hide(end uint64) uint64 {
 	}
 	newest, shown := s.queue[n-1], false
 	s.queue = slices.DeleteFunc(s.queue, func(e entry) bool {
-		shown = s.shows(e.item())
+		shown = s.isVisible(e.item())
 		return !shown
 	})
 	if shown { // the newest

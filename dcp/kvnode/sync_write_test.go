@@ -62,7 +62,7 @@ func durablePair(t *testing.T, chains string, change ...func(*kvnode.Options)) *
 	return p
 }
 
-func (p *pair) prepared(c *client) uint64 {
+func (p *pair) preparedSeqno(c *client) uint64 {
 	return statUint(p.a.t, c, "vbucket-durability-state", 7, "high_prepared_seqno")
 }
 
@@ -74,7 +74,7 @@ func TestADurableWriteIsPreparedAcknowledgedAndCommitted(t *testing.T) {
 	p.r.hold(true)
 	digest := p.a.stat("vbucket-digest", 7, "digest")
 	answer := w.begin(durably(setPacket(7, "k", "new"), majority, 0))
-	eventually(t, "prepared", func() bool { return p.prepared(p.a) == 2 })
+	eventually(t, "prepared", func() bool { return p.preparedSeqno(p.a) == 2 })
 	assert.Equal(t, digest, p.a.stat("vbucket-digest", 7, "digest"), "the documents are what they were")
 	assert.Equal(t, "old", string(p.a.get(7, "k").Value()), "nobody reads what has no end")
 	assert.Equal(t, mcbp.StatusSyncWriteInProgress, p.a.do(setPacket(7, "k", "other")).Status())
@@ -158,7 +158,7 @@ func TestDurableUpdates(t *testing.T) {
 	p.r.hold(true)
 	w := login(t, p.n0, durableFeatures...)
 	answer := w.begin(durably(setPacketOf(mcbp.OpAppend, "k", "d"), majority, 0))
-	eventually(t, "prepared", func() bool { return p.prepared(p.a) > 10 })
+	eventually(t, "prepared", func() bool { return p.preparedSeqno(p.a) > 10 })
 	assert.Equal(t, mcbp.StatusSyncWriteInProgress, p.a.do(durably(setPacketOf(mcbp.OpAppend, "k", "e"), majority, 0)).Status())
 	assert.Equal(t, mcbp.StatusSyncWriteInProgress, p.a.do(setPacketOf(mcbp.OpAppend, "k", "e")).Status())
 	p.r.hold(false)
@@ -193,7 +193,7 @@ func TestDurableWritesThatAreImpossible(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, (<-answer).Status(), "it became impossible")
 }
 
-// A write that is not acknowledged in time is aborted, even if its client has left, and replicas hear of it.
+// A write that is not acknowledged in time is aborted, even if its client has left, and replicas learn of it.
 func TestADurableWriteIsAbortedOnTimeout(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2","n3"]]`)
 	p.a.set(7, "k", "old")
@@ -208,7 +208,7 @@ func TestADurableWriteIsAbortedOnTimeout(t *testing.T) {
 
 	gone := login(t, p.n0, durableFeatures...)
 	gone.write(durably(setPacket(7, "k", "new"), majority, 100*time.Millisecond).Frame())
-	eventually(t, "prepared", func() bool { return p.prepared(p.a) == 5 })
+	eventually(t, "prepared", func() bool { return p.preparedSeqno(p.a) == 5 })
 	gone.socket.Close()
 	eventually(t, "aborted", func() bool { return p.b.stat("vbucket-seqno", 7, "high_completed_seqno") == "5" })
 	p.a.set(7, "k", "newest")
@@ -225,8 +225,8 @@ func TestDurabilityLevelsWaitForPersistence(t *testing.T) {
 		{mcbp.DurabilityMajorityAndPersist, true}, {mcbp.DurabilityPersistToMajority, true}, {mcbp.DurabilityPersistToMajority, false},
 	} {
 		p := durablePair(t, `[["n0","n1"]]`, onDisks(t))
-		p.a.settled()
-		p.b.settled()
+		p.a.awaitSettled()
+		p.b.awaitSettled()
 		slow := p.n1
 		if l.active {
 			slow = p.n0
@@ -234,7 +234,7 @@ func TestDurabilityLevelsWaitForPersistence(t *testing.T) {
 		slow.SetDiskRate(kvnode.DiskStalled)
 		require.Equal(t, mcbp.StatusSuccess, p.a.do(durably(setPacket(7, "free", "v"), majority, 0)).Status())
 		answer := login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, "k", "v"), l.level, 0))
-		p.r.await("the prepare", 0, func(s seen) bool {
+		p.r.await("the prepare", 0, func(s relayedFrame) bool {
 			m, err := mcbp.ParsePrepare(s.frame)
 			return err == nil && m.Level == l.level
 		})
@@ -253,7 +253,7 @@ func TestAPromotedReplicaCommitsWhatWasPrepared(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2"]]`)
 	p.r.hold(true)
 	answer := login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, "k", "v"), mcbp.DurabilityPersistToMajority, time.Hour))
-	eventually(t, "prepared", func() bool { return p.prepared(p.a) == 1 })
+	eventually(t, "prepared", func() bool { return p.preparedSeqno(p.a) == 1 })
 	p.a.topology(7, `[["n0","n1","n2","n3"]]`) // n1 alone is not a majority any more
 	p.r.hold(false)
 	p.r.await("the acknowledgement", 0, isRequest(mcbp.OpDCPSeqnoAcknowledged, 7))
@@ -296,9 +296,9 @@ func TestPreparesSurviveARestart(t *testing.T) {
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, p.a.do(durably(setPacket(7, "k", "lost"), majority, time.Millisecond)).Status())
 	w := login(t, p.n0, durableFeatures...)
 	w.begin(durably(setPacket(7, "k", "v"), mcbp.DurabilityMajorityAndPersist, time.Hour))
-	eventually(t, "prepared and on disk", func() bool { return p.prepared(p.a) == 5 })
-	eventually(t, "on the replica", func() bool { return p.prepared(p.b) == 5 })
-	p.b.settled()
+	eventually(t, "prepared and on disk", func() bool { return p.preparedSeqno(p.a) == 5 })
+	eventually(t, "on the replica", func() bool { return p.preparedSeqno(p.b) == 5 })
+	p.b.awaitSettled()
 	p.n0.Kill()
 	p.n1.Kill()
 	p.a, p.b = restart(t, p.n0), restart(t, p.n1)
@@ -334,9 +334,9 @@ func TestAReconnectedReplicaLearnsTheOutcomeOfAPrepare(t *testing.T) {
 	p := durablePair(t, `[["n0","n1","n2","n3"]]`)
 	for i, key := range []string{"committed", "also", "replaced"} {
 		login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, key, "v"), majority, time.Hour))
-		eventually(t, key, func() bool { return p.prepared(p.a) == uint64(i)+1 })
+		eventually(t, key, func() bool { return p.preparedSeqno(p.a) == uint64(i)+1 })
 	}
-	eventually(t, "on the replica", func() bool { return p.prepared(p.b) == 3 })
+	eventually(t, "on the replica", func() bool { return p.preparedSeqno(p.b) == 3 })
 	p.r.shutStream(7)
 	p.a.topology(7, `[["n0"]]`)
 	eventually(t, "committed", func() bool { return p.a.stat("vbucket-seqno", 7, "high_completed_seqno") == "3" })
@@ -388,7 +388,7 @@ func TestOtherConsumersSeeDocumentsOnly(t *testing.T) {
 	assert.Equal(t, []uint64{5, 5}, []uint64{m.Start, m.End})
 }
 
-// A copy that has to roll back to where a write was still prepared starts from nothing, because the prepare is no
+// A copy that has to roll back to where a write was still prepared starts from scratch, because the prepare is no
 // longer there.
 func TestRollbackOfPrepares(t *testing.T) {
 	p := durablePair(t, `[["n0","n1"]]`)
@@ -397,7 +397,7 @@ func TestRollbackOfPrepares(t *testing.T) {
 	p.r.hold(true)
 	w := login(t, p.n0, durableFeatures...)
 	answer := w.begin(durably(setPacket(7, "l", "v"), majority, time.Hour))
-	eventually(t, "prepared", func() bool { return p.prepared(p.a) == 3 })
+	eventually(t, "prepared", func() bool { return p.preparedSeqno(p.a) == 3 })
 	p.b.topology(7, `[["n1","n0"]]`) // it starts a history without the key l
 	p.b.set(7, "m", "v")
 	p.a.setVBucket(7, mcbp.VBucketReplica)
@@ -507,7 +507,7 @@ func TestACommitWithoutAPrepareClosesTheConnection(t *testing.T) {
 	eventually(t, "the abort is taken", func() bool { return statUint(t, admin, "vbucket-seqno", 7, "abs_high_seqno") == 3 })
 	assert.EqualValues(t, 0, statUint(t, admin, "vbucket-seqno", 7, "high_prepared_seqno"), "the snapshot is not whole")
 	c.write(mcbp.Completion{Opcode: mcbp.OpDCPCommit, VBucket: 7, Opaque: opaque, Prepared: 2, Seqno: 4, Key: []byte("\x00k")}.Append(nil))
-	c.closed()
+	c.awaitClosed()
 	assert.EqualValues(t, 3, statUint(t, admin, "vbucket-seqno", 7, "abs_high_seqno"))
 }
 
@@ -532,18 +532,18 @@ func TestAPrepareCostsTwoBytesMore(t *testing.T) {
 
 // A document that has expired is not deleted while a durable write is about to replace it.
 func TestNothingExpiresUnderADurableWrite(t *testing.T) {
-	h := newHand()
-	n := startNode(t, "n0", h.set)
+	mc := newHand()
+	n := startNode(t, "n0", mc.set)
 	a := login(t, n, durableFeatures...)
 	a.topology(7, `[["n0","n1"]]`)
 	a.ok(expiring("k", 10))
 	a.ok(expiring("l", 10))
 	login(t, n, durableFeatures...).begin(durably(setPacket(7, "k", "w"), majority, time.Hour))
 	eventually(t, "prepared", func() bool { return statUint(t, a, "vbucket-seqno", 7, "high_prepared_seqno") == 3 })
-	h.unix.Add(20)
+	mc.unix.Add(20)
 	assert.Equal(t, mcbp.StatusKeyNotFound, a.get(7, "k").Status())
 	assert.EqualValues(t, 3, statUint(t, a, "vbucket-seqno", 7, "high_seqno"))
-	h.unix.Add(2 * 60 * 60)
+	mc.unix.Add(2 * 60 * 60)
 	eventually(t, "the pager has come", func() bool { return statUint(t, a, "vbucket-seqno", 7, "high_seqno") == 4 })
 	a.topology(7, `[["n0"]]`)
 	assert.Equal(t, "w", string(a.get(7, "k").Value()))
@@ -580,7 +580,7 @@ func TestADocumentThatReplacedAPrepareIsNotItsCommit(t *testing.T) {
 	r.open(7, 0)
 	login(t, p.n0, durableFeatures...).begin(durably(setPacket(7, "k", "prepared"), majority, time.Hour))
 	for _, copyOf := range []*client{p.b, c} {
-		eventually(t, "prepared", func() bool { return p.prepared(copyOf) == 1 })
+		eventually(t, "prepared", func() bool { return p.preparedSeqno(copyOf) == 1 })
 	}
 	r.shutStream(7)
 	p.r.shutStream(7)
@@ -614,15 +614,15 @@ func TestAnAbortAppliesToAnEarlierPrepare(t *testing.T) {
 
 // A durable deletion has the same time on replicas and active.
 func TestADurableDeletionKeepsItsTimestamp(t *testing.T) {
-	h := newHand()
-	clocked := func(o *kvnode.Options) { o.Now = h.now }
+	mc := newHand()
+	clocked := func(o *kvnode.Options) { o.Now = mc.now }
 	p := durablePair(t, `[["n0","n1"]]`, clocked)
 	p.a.set(7, "k", "v")
-	h.unix.Add(1000)
+	mc.unix.Add(1000)
 	q := durably(&mcbp.Packet{Opcode: mcbp.OpDelete, VBucket: 7, Key: []byte("k")}, majority, 0)
 	require.Equal(t, mcbp.StatusSuccess, p.a.do(q).Status())
 	p.same(t, 7)
-	h.unix.Add(1000)
+	mc.unix.Add(1000)
 	p.b.setVBucket(7, mcbp.VBucketActive)
 	deleted := func(c *client) (at uint32) {
 		f := c.ok(&mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: 7, Key: []byte("k")})
@@ -684,12 +684,12 @@ func (s *durableStorm) step() {
 	key, value, p := s.write()
 	switch n := s.random.IntN(100); {
 	case n < 25:
-		s.sent(key, value, s.p.a.do(p).Status())
+		s.recordResult(key, value, s.p.a.do(p).Status())
 	case n < 35:
 		p.Opcode, p.Extras, p.Value = mcbp.OpDelete, nil, nil
 		status := s.p.a.do(p).Status()
 		if status != mcbp.StatusKeyNotFound {
-			s.sent(key, "", status)
+			s.recordResult(key, "", status)
 		}
 	case n < 60: // with a majority nearby, or with one that is unreachable
 		chains := []string{thisOne, withBoth}[s.random.IntN(2)]
@@ -699,16 +699,16 @@ func (s *durableStorm) step() {
 		if s.open || chains == thisOne {
 			timeout = time.Minute
 		}
-		s.sent(key, value, s.p.a.do(durably(p, majority, timeout)).Status())
+		s.recordResult(key, value, s.p.a.do(durably(p, majority, timeout)).Status())
 	case n < 75: // undecided: the client leaves, and later events decide about the write
 		s.p.a.topology(7, tooMany)
 		timeout := time.Millisecond
 		if s.random.IntN(2) == 0 {
 			timeout = time.Minute
 		}
-		w, before := login(s.t, s.p.n0, durableFeatures...), s.p.prepared(s.p.a)
+		w, before := login(s.t, s.p.n0, durableFeatures...), s.p.preparedSeqno(s.p.a)
 		answer := w.begin(durably(p, majority, timeout))
-		eventually(s.t, "an answer, or a prepare", func() bool { return len(answer) > 0 || s.p.prepared(s.p.a) != before })
+		eventually(s.t, "an answer, or a prepare", func() bool { return len(answer) > 0 || s.p.preparedSeqno(s.p.a) != before })
 		w.socket.Close()
 	case n < 80:
 		s.p.a.topology(7, thisOne) // commits undecided writes
@@ -724,8 +724,8 @@ func (s *durableStorm) step() {
 	}
 }
 
-// sent records the guarantee that an answer gives.
-func (s *durableStorm) sent(key, value string, status mcbp.Status) {
+// recordResult records the guarantee that an answer gives.
+func (s *durableStorm) recordResult(key, value string, status mcbp.Status) {
 	switch status {
 	case mcbp.StatusSuccess:
 		s.values[key] = value

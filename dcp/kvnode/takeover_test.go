@@ -178,7 +178,7 @@ func TestOpeningTheNameFencesATakeover(t *testing.T) {
 		require.Equal(t, mcbp.StatusSuccess, newer.read().Status())
 		state := admin.stat("vbucket", 7, "")
 		<-written
-		c.closed()
+		c.awaitClosed()
 		require.Equal(t, state, admin.stat("vbucket", 7, ""), "it changed after the fence")
 		if state == "active" {
 			changed++
@@ -221,37 +221,39 @@ func TestTheFenceWaitsForAFrameInProgress(t *testing.T) {
 	close(s.looked)
 }
 
-// dawdle is an interceptor that blocks a consumer at the first of many ADD_STREAMs until another connection opens its
+// addStreamBlocker is an interceptor that blocks a consumer at the first of many ADD_STREAMs until another connection opens its
 // name, so that the others are still unread when it loses the name.
-type dawdle struct {
+type addStreamBlocker struct {
 	opens  atomic.Int32
 	second chan struct{} // one of each two connections
 }
 
-func (d *dawdle) Received(_ kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
+func (b *addStreamBlocker) Received(_ kvnode.Connection, vb uint16, f mcbp.Frame) kvnode.Action {
 	switch {
 	case f.Opcode() == mcbp.OpDCPOpen:
-		if d.opens.Add(1)%2 == 0 {
-			d.second <- struct{}{}
-		} else if len(d.second) > 0 {
-			<-d.second // nobody was blocked
+		if b.opens.Add(1)%2 == 0 {
+			b.second <- struct{}{}
+		} else if len(b.second) > 0 {
+			<-b.second // nobody was blocked
 		}
-	case f.Opcode() == mcbp.OpDCPAddStream && vb == 0 && d.opens.Load()%2 == 1:
+	case f.Opcode() == mcbp.OpDCPAddStream && vb == 0 && b.opens.Load()%2 == 1:
 		select {
-		case <-d.second:
-		case <-time.After(patience):
+		case <-b.second:
+		case <-time.After(testTimeout):
 		}
 	}
 	return kvnode.Action{}
 }
 
-func (*dawdle) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action { return kvnode.Action{} }
+func (*addStreamBlocker) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action {
+	return kvnode.Action{}
+}
 
 // A connection that has lost its name does not keep the vbucket, whichever commands it received just before.
 func TestAReplacedConnectionLeavesNoStreamBehind(t *testing.T) {
 	long.Only(t)
 	const vbuckets = 1000
-	n := startNode(t, "n1", func(o *kvnode.Options) { o.Hooks = &dawdle{second: make(chan struct{}, 1)} })
+	n := startNode(t, "n1", func(o *kvnode.Options) { o.Hooks = &addStreamBlocker{second: make(chan struct{}, 1)} })
 	admin := login(t, n)
 	var adds []byte
 	for vb := range uint16(vbuckets) {
@@ -269,7 +271,7 @@ func TestAReplacedConnectionLeavesNoStreamBehind(t *testing.T) {
 		require.Equal(t, mcbp.OpGetErrorMap, newer.read().Opcode(), "the first word is no refusal")
 		require.Empty(t, newer.untilQuiet(), "nor is any other")
 		newer.socket.Close()
-		older.closed()
+		older.awaitClosed()
 		eventually(t, "the newer is gone too", func() bool { pairs, _ := admin.stats("dcp"); return len(pairs) == 0 })
 	}
 }

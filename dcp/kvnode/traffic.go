@@ -7,14 +7,14 @@ import "github.com/shearpin/shearpin/dcp/mcbp"
 
 func (c *conn) setTraffic(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if f.Opcode() == mcbp.OpEnableTraffic && b.refusesAdmission() {
-		return c.explained(c.answer(f, mcbp.StatusInternalError), "the warm-up had write failures, so the bucket must be loaded again")
+		return c.withReason(c.answer(f, mcbp.StatusInternalError), "the warm-up had write failures, so the bucket must be loaded again")
 	}
 	b.traffic.Store(f.Opcode() == mcbp.OpEnableTraffic)
 	b.shutOut.Store(false)
 	return c.answer(f, mcbp.StatusSuccess)
 }
 
-func (b *bucket) degraded() bool { return !b.traffic.Load() }
+func (b *bucket) isDegraded() bool { return !b.traffic.Load() }
 
 func (b *bucket) refusesAdmission() bool { return b.warmup != nil && b.warmup.unsaved.Load() }
 
@@ -33,15 +33,15 @@ func (b *bucket) shutsOut(op mcbp.Opcode) bool {
 	if !b.shutOut.Load() || op == mcbp.OpGetFailoverLog { // managers need it to decide on the admission
 		return false
 	}
-	privilege, _ := documentPrivileges(ordinary(op))
+	privilege, _ := documentPrivileges(nonQuietOpcode(op))
 	return privilege != ""
 }
 
-// hedged turns an answer that a degraded bucket can't be sure of into a temporary failure. An engine with value eviction may not have loaded a key
+// tempFailIfDegraded turns an answer that a degraded bucket can't be sure of into a temporary failure. An engine with value eviction may not have loaded a key
 // yet, and an ephemeral bucket may not have been given its vbuckets yet.
-func (b *bucket) hedged(status mcbp.Status) mcbp.Status {
+func (b *bucket) tempFailIfDegraded(status mcbp.Status) mcbp.Status {
 	unsure := status == mcbp.StatusKeyNotFound && !b.FullEviction || status == mcbp.StatusNotMyVBucket && b.ephemeral
-	if unsure && b.degraded() {
+	if unsure && b.isDegraded() {
 		return mcbp.StatusTemporaryFailure
 	}
 	return status

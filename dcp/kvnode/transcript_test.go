@@ -121,12 +121,12 @@ func replayConsumer(t *testing.T, n *kvnode.Node, name string) {
 	for _, l := range lines {
 		if vb, state, ok := l.stateChange(t, "consumer"); ok {
 			r.say()
-			r.settled()
+			r.awaitSettled()
 			r.admin.setVBucket(vb, state)
 		}
 		if strings.HasPrefix(l.comment, "replica was active for a while") {
 			r.say()
-			r.settled()
+			r.awaitSettled()
 			r.diverge(45, 4)
 		}
 		switch {
@@ -145,7 +145,7 @@ func replayConsumer(t *testing.T, n *kvnode.Node, name string) {
 					return pairs["eq_dcpq:replication:other:type"] == ""
 				})
 				if len(r.pending) == 0 && strings.HasPrefix(name, kvnode.Version72.String()) {
-					r.settled() // an older engine sends it with its next reaction
+					r.awaitSettled() // an older engine sends it with its next reaction
 				}
 			}
 			if first := l.frame.Opcode() == mcbp.OpGetErrorMap || l.frame.Opcode() == mcbp.OpDCPControl; first && !r.asked {
@@ -158,7 +158,7 @@ func replayConsumer(t *testing.T, n *kvnode.Node, name string) {
 		}
 	}
 	r.say()
-	r.settled()
+	r.awaitSettled()
 }
 
 func isBuffer(f mcbp.Frame, size string) bool {
@@ -197,8 +197,8 @@ func withUUIDs(f mcbp.Frame, uuids map[string][]byte) mcbp.Frame {
 	return f
 }
 
-// settled waits until the node has handled everything that was sent, and checks that it has sent nothing more.
-func (r *consumerReplay) settled() {
+// awaitSettled waits until the node has handled everything that was sent, and checks that it has sent nothing more.
+func (r *consumerReplay) awaitSettled() {
 	r.t.Helper()
 	require.Empty(r.t, r.c.untilQuiet())
 }
@@ -265,7 +265,7 @@ func replayProducer(t *testing.T, name string) {
 	}
 	for _, l := range r.lines {
 		if vb, state, ok := l.stateChange(t, "producer"); ok {
-			r.caughtUp(vb)
+			r.awaitCaughtUp(vb)
 			r.admin.setVBucket(vb, state)
 		}
 		switch {
@@ -294,7 +294,7 @@ func (r *producerReplay) say(f mcbp.Frame) {
 		r.writeUpTo(f.VBucket(), r.firstSnapshotEnd(f))
 		f = withUUIDs(f, r.uuids)
 	case f.Opcode() == mcbp.OpDCPCloseStream:
-		r.caughtUp(f.VBucket())
+		r.awaitCaughtUp(f.VBucket())
 	}
 	r.p.write(f)
 }
@@ -329,8 +329,8 @@ func (r *producerReplay) seqno(vb uint16) uint64 {
 	return statUint(r.t, r.admin, "vbucket-details", vb, "high_seqno")
 }
 
-// caughtUp waits until the stream of a vbucket, if there is one, has sent everything.
-func (r *producerReplay) caughtUp(vb uint16) {
+// awaitCaughtUp waits until the stream of a vbucket, if there is one, has sent everything.
+func (r *producerReplay) awaitCaughtUp(vb uint16) {
 	r.t.Helper()
 	eventually(r.t, "the stream has caught up", func() bool {
 		pairs, status := r.admin.stats("dcp-vbtakeover " + utoa(vb) + " " + r.name)

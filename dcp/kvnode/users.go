@@ -177,8 +177,8 @@ func (r rights) in(bucket string) []string {
 
 func (c *conn) maySelect(bucket string) bool { return c.user == "" || len(c.rights().in(bucket)) > 0 }
 
-// lacks returns a privilege that the connection's user needs for a request and does not have, or "".
-func (c *conn) lacks(f mcbp.Frame) string {
+// missingPrivilege returns a privilege that the connection's user needs for a request and does not have, or "".
+func (c *conn) missingPrivilege(f mcbp.Frame) string {
 	r, b := c.rights(), c.bucket.Load()
 	has := func(privilege string) bool {
 		granted := r.Node
@@ -190,7 +190,7 @@ func (c *conn) lacks(f mcbp.Frame) string {
 		}
 		return grants(granted, privilege)
 	}
-	first, second := documentPrivileges(ordinary(f.Opcode()))
+	first, second := documentPrivileges(nonQuietOpcode(f.Opcode()))
 	if first == "Insert" && has("Upsert") {
 		return ""
 	}

@@ -100,7 +100,7 @@ func (v *vbucket) count() {
 func (v *vbucket) advance(seqno uint64) {
 	v.high = seqno
 	v.count()
-	v.changed()
+	v.markDirty()
 	for _, s := range v.streams {
 		s.notify()
 	}
@@ -132,8 +132,8 @@ func (v *vbucket) snapshot() (start, end uint64) {
 func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bool) {
 	from := v.state
 	v.state, v.topology, v.backup = state, topology, false
-	v.changed()
-	defer v.roleChanged()
+	v.markDirty()
+	defer v.handleRoleChanged()
 	if state == from {
 		return
 	}
@@ -158,7 +158,7 @@ func (v *vbucket) setState(state mcbp.VBucketState, topology []byte, transfer bo
 func (v *vbucket) endStreams(reason mcbp.EndReason) {
 	for _, s := range v.streams {
 		s.end(reason)
-		v.durability.left(s.node)
+		v.durability.removeCopy(s.node)
 	}
 	v.streams = nil
 }
@@ -181,12 +181,12 @@ func (v *vbucket) removeStream(gone *activeStream) {
 	if i := slices.Index(v.streams, gone); i >= 0 {
 		v.streams = slices.Delete(slices.Clone(v.streams), i, i+1)
 		if !slices.ContainsFunc(v.streams, func(s *activeStream) bool { return s.node == gone.node }) {
-			v.durability.left(gone.node)
+			v.durability.removeCopy(gone.node)
 		}
 	}
 }
 
-// destroy empties the copy for good. The caller holds mu.
+// destroy empties the copy permanently. The caller holds mu.
 func (v *vbucket) destroy() {
 	v.setState(mcbp.VBucketDead, nil, false)
 	v.deleted = true
@@ -201,7 +201,7 @@ func (v *vbucket) destroy() {
 //
 // Older versions are not kept. So the exact state at seqno is only available if no later item replaced a version that
 // it needs, that is, if every later item is the first of its key and decided no earlier prepare. Otherwise the copy
-// starts again from nothing, as a real engine does without an old enough snapshot.
+// starts again from scratch, as a real engine does without an old enough snapshot.
 func (v *vbucket) rollback(seqno uint64) uint64 {
 	v.endStreams(mcbp.EndRollback)
 	if v.purged > 0 {
@@ -225,10 +225,10 @@ func (v *vbucket) rollback(seqno uint64) uint64 {
 	if events := eventsIn(lost); len(events) > 0 {
 		v.collections.Store(firstManifest.open.with(eventsIn(itemsOf(v.items.since(nil, 0)))...))
 	}
-	v.disk.rolledBack(v.high, lost)
-	v.durability.rolledBack(v.high)
+	v.disk.handleRollback(v.high, lost)
+	v.durability.handleRollback(v.high)
 	v.snapCompleted, v.damage, v.unknownUpTo = 0, nil, min(v.unknownUpTo, v.high)
-	v.changed()
+	v.markDirty()
 	return v.high
 }
 
@@ -246,7 +246,7 @@ func (c *conn) setVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if json.Unmarshal(f.Value(), &meta) == nil && meta.Snapshot != "" && c.node.opts.Version != Version72 {
 		return onSnapshots(false, (*conn).loadSnapshot)(c, b, f)
 	}
-	status := b.managed()
+	status := b.markManaged()
 	if status == mcbp.StatusSuccess {
 		status = b.setVBucket(f.VBucket(), state, topology)
 	}
@@ -320,7 +320,7 @@ func (c *conn) delVBucket(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if value := string(f.Value()); value != "" && value != "async=0" {
 		return c.answer(f, mcbp.StatusInvalid)
 	}
-	status := b.managed()
+	status := b.markManaged()
 	if status == mcbp.StatusSuccess {
 		status = b.deleteVBucket(f.VBucket())
 	}
@@ -399,7 +399,7 @@ type persistenceWaiter struct {
 // releaseWaiters wakes those whose seqno is persisted, or all if the copy is gone. The caller holds mu.
 func (v *vbucket) releaseWaiters() {
 	v.waiters = slices.DeleteFunc(v.waiters, func(w *persistenceWaiter) bool {
-		ready := v.deleted || v.persisted() >= w.seqno
+		ready := v.deleted || v.persistedSeqno() >= w.seqno
 		if ready {
 			close(w.done)
 		}
@@ -411,12 +411,12 @@ func (v *vbucket) releaseWaiters() {
 func (v *vbucket) await(seqno uint64) *persistenceWaiter {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.deleted || v.persisted() >= seqno {
+	if v.deleted || v.persistedSeqno() >= seqno {
 		return nil
 	}
 	w := &persistenceWaiter{seqno: seqno, done: make(chan struct{})}
 	v.waiters = append(v.waiters, w)
-	v.hurry()
+	v.expedite()
 	return w
 }
 
@@ -457,7 +457,7 @@ func (c *conn) seqnoPersistence(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if status == mcbp.StatusTemporaryFailure && b.flusher != nil {
 		why = b.flusher.trouble.forClients()
 	}
-	return c.explained(c.answer(f, status), why)
+	return c.withReason(c.answer(f, status), why)
 }
 
 // maxFailoverEntries is the maximum length of a failover log, as in real engines.

@@ -174,12 +174,12 @@ func TestThePagerRemembersTheNextExpiry(t *testing.T) {
 		require.Equal(t, mcbp.StatusSuccess, status)
 	}
 	assert.EqualValues(t, 1010, v.nextExpiry)
-	v.page(now.Add(9 * time.Second))
+	v.expireDue(now.Add(9 * time.Second))
 	assert.EqualValues(t, 3, v.high)
-	v.page(now.Add(10 * time.Second))
+	v.expireDue(now.Add(10 * time.Second))
 	assert.EqualValues(t, 4, v.high)
 	assert.EqualValues(t, 1020, v.nextExpiry)
-	v.page(now.Add(time.Hour))
+	v.expireDue(now.Add(time.Hour))
 	assert.EqualValues(t, 5, v.high)
 	assert.Zero(t, v.nextExpiry)
 	assert.Equal(t, 1, v.items.documents)
@@ -278,7 +278,7 @@ func TestUUIDsFitInFortyEightBits(t *testing.T) {
 // If two clients create or delete the same bucket at once, one of them has to retry.
 func TestBucketCreationAndDeletionAreSerialised(t *testing.T) {
 	n, _ := startInside(t, mcbp.VBucketActive)
-	require.True(t, n.manage("b"))
+	require.True(t, n.reserveBucketName("b"))
 	assert.Equal(t, mcbp.StatusTemporaryFailure, n.deleteBucket("b", nil))
 	require.ErrorIs(t, n.CreateBucket("b", 4), mcbp.StatusTemporaryFailure)
 	require.NoError(t, n.CreateBucket("another", 4))

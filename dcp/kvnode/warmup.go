@@ -77,8 +77,8 @@ func refusalWhileWarming(op mcbp.Opcode) mcbp.Status {
 
 var errDown = errors.New("kvnode: the node is down")
 
-// warming reports whether the bucket is not ready yet. If its disk is broken, it never will be.
-func (b *bucket) warming() bool {
+// isWarmingUp reports whether the bucket is not ready yet. If its disk is broken, it never will be.
+func (b *bucket) isWarmingUp() bool {
 	if b.warmup == nil {
 		return false
 	}
@@ -111,7 +111,7 @@ func (b *bucket) warmUp() {
 		close(b.flusher.done)
 		return
 	}
-	w.damaged = b.damaged()
+	w.damaged = b.damageError()
 	if w.damaged != nil {
 		b.node.log.Error("vbuckets_damaged", "bucket", b.name, "vbs", w.damaged.VBuckets, "set_aside_as", w.damaged.File, "err", w.damaged.Cause)
 	}
@@ -120,14 +120,14 @@ func (b *bucket) warmUp() {
 	default:
 	}
 	for range b.copies() { // engines write the state of every copy, not only of actives
-		w.unsaved.Store(b.degraded() && b.node.diskError(b.name) != nil)
+		w.unsaved.Store(b.isDegraded() && b.node.diskError(b.name) != nil)
 		break
 	}
 	go b.flusher.run()
 	select { // engines have their new failover entries on disk before anybody sees them
 	case <-b.flusher.barrier():
 	case <-b.flusher.failed:
-		w.unsaved.Store(b.degraded())
+		w.unsaved.Store(b.isDegraded())
 	case <-w.quit:
 	}
 	b.node.log.Info("warmup_finished", "bucket", b.name, "documents", w.loaded.Load(), "took", w.took)
@@ -176,7 +176,7 @@ func (b *bucket) load(w *warmup) error {
 		})
 	}
 	readers.Wait()
-	if w.interrupted() {
+	if w.isInterrupted() {
 		return errDown
 	}
 	return nil
@@ -195,23 +195,23 @@ func storedManifest(f *disk.File) (*manifest, error) {
 	return m, nil
 }
 
-func (w *warmup) interrupted() bool { return isClosed(w.quit) }
+func (w *warmup) isInterrupted() bool { return isClosed(w.quit) }
 
 // loadOne reads a vbucket. It returns false if the warm-up is interrupted.
 func (b *bucket) loadOne(w *warmup, id uint16) bool {
 	b.node.beforeDisk(b.name, DiskRead, w.quit)
 	h, items, err := readCopy(w.file, id)
 	if err != nil {
-		h, items = h.lost(w.damage(err), newUUID()), nil
+		h, items = h.afterDamage(w.damage(err), newUUID()), nil
 	}
 	found := batch{write: items}
 	w.reading <- struct{}{}
-	alive := b.flusher.pace.wait(found.size(), w.quit)
+	alive := b.flusher.limiter.wait(found.size(), w.quit)
 	<-w.reading
-	if !alive || w.interrupted() {
+	if !alive || w.isInterrupted() {
 		return false
 	}
-	b.vbs[id].Store(restored(b, id, h, items, w.clean))
+	b.vbs[id].Store(restoreVBucket(b, id, h, items, w.clean))
 	w.loaded.Add(int64(len(items)))
 	w.report(b)
 	return true
@@ -282,7 +282,7 @@ func statWarmup(b *bucket, s stats, args []string) mcbp.Status {
 		w = newWarmup(nil)
 	}
 	thread, state := "complete", "done"
-	if b.warming() {
+	if b.isWarmingUp() {
 		thread, state = "running", "loading data"
 	}
 	s.add("ep_warmup", "enabled")
@@ -304,7 +304,7 @@ func statWarmup(b *bucket, s stats, args []string) mcbp.Status {
 		s.add("error", b.flusher.trouble.reason())
 	}
 	for v := range b.copies() {
-		if d := v.damaged(); d != nil {
+		if d := v.damageCause(); d != nil {
 			s.add(v.statPrefix()+":damaged", d.File+": "+d.Why)
 		}
 	}
@@ -379,15 +379,15 @@ func (c *storedCopy) items(id uint16, corrupt func(what string, cause error) err
 		items[i] = &c.list[i]
 	}
 	slices.SortFunc(items, func(a, b *item) int { return cmp.Compare(a.seqno, b.seqno) })
-	there := tally{VBucket: id}
+	present := tally{VBucket: id}
 	for i, it := range items {
 		if i > 0 && it.seqno == items[i-1].seqno {
 			return nil, corrupt(fmt.Sprintf("document %q", plainKey(it.key)), disk.ErrContent)
 		}
-		there.add(it.seqno)
+		present.add(it.seqno)
 	}
-	if c.Tally != nil && there != *c.Tally {
-		return nil, corrupt("documents", fmt.Errorf("%+v instead of %+v", there, *c.Tally))
+	if c.Tally != nil && present != *c.Tally {
+		return nil, corrupt("documents", fmt.Errorf("%+v instead of %+v", present, *c.Tally))
 	}
 	return items, nil
 }
@@ -454,17 +454,17 @@ func (e *DamagedError) Error() string {
 
 func (e *DamagedError) Unwrap() error { return e.Cause }
 
-// damaged returns why the copy has lost its documents, or nil.
-func (v *vbucket) damaged() *damage {
+// damageCause returns why the copy has lost its documents, or nil.
+func (v *vbucket) damageCause() *damage {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.damage
 }
 
-// damaged returns the copies that have lost their documents, or nil.
-func (b *bucket) damaged() (e *DamagedError) {
+// damageError returns the copies that have lost their documents, or nil.
+func (b *bucket) damageError() (e *DamagedError) {
 	for v := range b.copies() {
-		d := v.damaged()
+		d := v.damageCause()
 		if d == nil {
 			continue
 		}
@@ -486,7 +486,7 @@ func (b *bucket) replaceFile(w *warmup) error {
 		return err
 	})
 	for next := 0; err == nil && next < len(b.vbs); {
-		var flights []flight
+		var flights []inFlightBatch
 		size := int64(commitOverhead)
 		for ; next < len(b.vbs) && size < flushLimit; next++ {
 			if v := b.vbs[next].Load(); v != nil {
@@ -498,13 +498,13 @@ func (b *bucket) replaceFile(w *warmup) error {
 			}
 		}
 		err = b.flusher.retry(w.quit, func() error {
-			if !b.flusher.pace.wait(size, w.quit) {
+			if !b.flusher.limiter.wait(size, w.quit) {
 				return errDown
 			}
 			return other.Write(changesOf(flights), func() error { return nil })
 		})
 		if err == nil {
-			landed(flights)
+			notifyFlushed(flights)
 		}
 	}
 	if err == nil { // so that the previous transaction, to which bbolt may fall back, is complete too

@@ -60,10 +60,10 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 		it.datatype |= mcbp.DatatypeJSON
 	}
 	if b.parameters().inflate {
-		it.value, _ = plain(it.value, it.datatype) // can't fail: split has already decompressed it
+		it.value, _ = decompress(it.value, it.datatype) // can't fail: split has already decompressed it
 		it.datatype &^= mcbp.DatatypeSnappy
 	}
-	if b.degraded() {
+	if b.isDegraded() {
 		return c.answer(f, mcbp.StatusTemporaryFailure)
 	}
 	var v *vbucket
@@ -71,7 +71,7 @@ func (c *conn) storeWithMeta(b *bucket, f mcbp.Frame) *mcbp.Packet {
 	if v, it.key, status = c.access(b, f); status == mcbp.StatusSuccess {
 		uuid, status = v.writeWithMeta(f.Opcode(), it, f.CAS(), options, c.node.opts.Now())
 	}
-	return c.stored(f, it, uuid, status, nil)
+	return c.writeResponse(f, it, uuid, status, nil)
 }
 
 // writeWithMeta is [vbucket.write] for a version that has its metadata. Deletions and expired documents take part in conflict resolution, and
@@ -82,11 +82,11 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	if status = v.admits(); status != mcbp.StatusSuccess {
 		return 0, status
 	}
-	old, held := v.known(it.key), v.lockOn(it.key, now)
+	old, held := v.visibleVersion(it.key), v.lockOn(it.key, now)
 	switch {
 	case it.cas == 0 || it.cas == math.MaxUint64:
 		return 0, statusInvalidCAS
-	case old != nil && options&metaNoResolution == 0 && !it.beats(old, v.bucket.parameters().lww), old != nil && op == opAddWithMeta && !old.deleted:
+	case old != nil && options&metaNoResolution == 0 && !it.winsConflict(old, v.bucket.parameters().lww), old != nil && op == opAddWithMeta && !old.deleted:
 		return 0, mcbp.StatusKeyExists
 	case held != 0 && cas != held:
 		return 0, mcbp.StatusLocked
@@ -111,9 +111,9 @@ func (v *vbucket) writeWithMeta(op mcbp.Opcode, it *item, cas uint64, options ui
 	return v.log.uuid(), mcbp.StatusSuccess
 }
 
-// beats reports whether a version wins conflict resolution. Without lww, revisions come first,
+// winsConflict reports whether a version wins conflict resolution. Without lww, revisions come first,
 // so an older version can beat a newer one.
-func (it *item) beats(old *item, lww bool) bool {
+func (it *item) winsConflict(old *item, lww bool) bool {
 	if lww && it.cas != old.cas {
 		return it.cas > old.cas
 	}

@@ -833,7 +833,7 @@ func ParsePrepare(f Frame) (Prepare, error) {
 		return Prepare{}, badLayout(f, "deleted flag is %d, must be 0 or 1", x[29])
 	}
 	level := DurabilityLevel(x[30])
-	if !level.known() {
+	if !level.isKnown() {
 		return Prepare{}, badLayout(f, "unknown durability level %d", x[30])
 	}
 	return Prepare{

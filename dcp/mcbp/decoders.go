@@ -3,8 +3,8 @@ package mcbp
 // message is a decoded frame.
 type message interface{ Append(b []byte) []byte }
 
-// decoded adapts a decoder to a common signature, whether its message has a value or a pointer receiver.
-func decoded[M any, P interface {
+// asDecoder adapts a decoder to a common signature, whether its message has a value or a pointer receiver.
+func asDecoder[M any, P interface {
 	*M
 	message
 }](parse func(Frame) (M, error),
@@ -17,42 +17,42 @@ func decoded[M any, P interface {
 
 // requestDecoders and answerDecoders decode the frames of each DCP opcode.
 var requestDecoders = map[Opcode]func(Frame) (message, error){
-	OpDCPOpen:              decoded(ParseOpen),
-	OpDCPAddStream:         decoded(ParseAddStream),
-	OpDCPCloseStream:       decoded(ParseCloseStream),
-	OpDCPStreamReq:         decoded(ParseStreamRequest),
-	OpDCPGetFailoverLog:    decoded(ParseFailoverLogRequest),
-	OpDCPStreamEnd:         decoded(ParseStreamEnd),
-	OpDCPSnapshotMarker:    decoded(ParseSnapshotMarker),
-	OpDCPMutation:          decoded(ParseMutation),
-	OpDCPDeletion:          decoded(ParseDeletion),
-	OpDCPExpiration:        decoded(ParseDeletion),
-	OpDCPSetVBucketState:   decoded(ParseSetVBucketState),
-	OpDCPNoop:              decoded(ParseNoop),
-	OpDCPBufferAck:         decoded(ParseBufferAck),
-	OpDCPControl:           decoded(ParseControl),
-	OpDCPSystemEvent:       decoded(ParseSystemEvent),
-	OpDCPPrepare:           decoded(ParsePrepare),
-	OpDCPSeqnoAcknowledged: decoded(ParseSeqnoMessage),
-	OpDCPCommit:            decoded(ParseCompletion),
-	OpDCPAbort:             decoded(ParseCompletion),
-	OpDCPSeqnoAdvanced:     decoded(ParseSeqnoMessage),
-	OpDCPOSOSnapshot:       decoded(ParseOSOSnapshot),
-	OpDCPCacheTransfer:     decoded(ParseCacheTransfer),
-	OpDCPCacheTransferEnd:  decoded(ParseCacheTransferEnd),
-	OpGetFailoverLog:       decoded(ParseFailoverLogRequest),
+	OpDCPOpen:              asDecoder(ParseOpen),
+	OpDCPAddStream:         asDecoder(ParseAddStream),
+	OpDCPCloseStream:       asDecoder(ParseCloseStream),
+	OpDCPStreamReq:         asDecoder(ParseStreamRequest),
+	OpDCPGetFailoverLog:    asDecoder(ParseFailoverLogRequest),
+	OpDCPStreamEnd:         asDecoder(ParseStreamEnd),
+	OpDCPSnapshotMarker:    asDecoder(ParseSnapshotMarker),
+	OpDCPMutation:          asDecoder(ParseMutation),
+	OpDCPDeletion:          asDecoder(ParseDeletion),
+	OpDCPExpiration:        asDecoder(ParseDeletion),
+	OpDCPSetVBucketState:   asDecoder(ParseSetVBucketState),
+	OpDCPNoop:              asDecoder(ParseNoop),
+	OpDCPBufferAck:         asDecoder(ParseBufferAck),
+	OpDCPControl:           asDecoder(ParseControl),
+	OpDCPSystemEvent:       asDecoder(ParseSystemEvent),
+	OpDCPPrepare:           asDecoder(ParsePrepare),
+	OpDCPSeqnoAcknowledged: asDecoder(ParseSeqnoMessage),
+	OpDCPCommit:            asDecoder(ParseCompletion),
+	OpDCPAbort:             asDecoder(ParseCompletion),
+	OpDCPSeqnoAdvanced:     asDecoder(ParseSeqnoMessage),
+	OpDCPOSOSnapshot:       asDecoder(ParseOSOSnapshot),
+	OpDCPCacheTransfer:     asDecoder(ParseCacheTransfer),
+	OpDCPCacheTransferEnd:  asDecoder(ParseCacheTransferEnd),
+	OpGetFailoverLog:       asDecoder(ParseFailoverLogRequest),
 }
 
 var answerDecoders = func() map[Opcode]func(Frame) (message, error) {
 	all := map[Opcode]func(Frame) (message, error){
-		OpDCPAddStream:      decoded(ParseAddStreamAnswer),
-		OpDCPStreamReq:      decoded(ParseStreamRequestAnswer),
-		OpDCPGetFailoverLog: decoded(ParseFailoverLogAnswer),
-		OpGetFailoverLog:    decoded(ParseFailoverLogAnswer),
+		OpDCPAddStream:      asDecoder(ParseAddStreamAnswer),
+		OpDCPStreamReq:      asDecoder(ParseStreamRequestAnswer),
+		OpDCPGetFailoverLog: asDecoder(ParseFailoverLogAnswer),
+		OpGetFailoverLog:    asDecoder(ParseFailoverLogAnswer),
 	}
 	for op := OpDCPOpen; op <= OpDCPCacheTransferEnd; op++ {
 		if _, more := all[op]; !more && op != OpDCPFlush {
-			all[op] = decoded(ParseStatusAnswer)
+			all[op] = asDecoder(ParseStatusAnswer)
 		}
 	}
 	return all

@@ -398,7 +398,7 @@ func (i FrameInfo) Append(b []byte) []byte {
 	return append(b, i.Data...)
 }
 
-// flaw says what is wrong with the data of a known id, or returns "".
+// flaw describes any problem with the data of a known id, or returns "".
 func (i FrameInfo) flaw(response bool) string {
 	n, ok := len(i.Data), true
 	switch {
@@ -440,7 +440,7 @@ const (
 	streamIDLen    = 3
 )
 
-func (l DurabilityLevel) known() bool {
+func (l DurabilityLevel) isKnown() bool {
 	return l >= DurabilityMajority && l <= DurabilityPersistToMajority
 }
 
@@ -465,7 +465,7 @@ func parseDurability(data []byte) (d Durability, why string) {
 		return d, fmt.Sprintf("a durability requirement of %d bytes", len(data))
 	}
 	d.Level = DurabilityLevel(data[0])
-	if !d.Level.known() {
+	if !d.Level.isKnown() {
 		return d, fmt.Sprintf("unknown durability level %d", data[0])
 	}
 	if len(data) == durabilityLenWithTimeout {

@@ -32,12 +32,12 @@ func TestFrames(t *testing.T) {
 		}
 		require.NoError(t, err)
 		assert.Equal(t, "before"+string(f), string(m.Append([]byte("before"))), "Append adds, it does not replace")
-		return tell(m) + "\n"
+		return describe(m) + "\n"
 	})
 }
 
-// tell names a message and its fields, without those that are zero.
-func tell(m message) string {
+// describe names a message and its fields, without those that are zero.
+func describe(m message) string {
 	v := reflect.ValueOf(m).Elem()
 	var fields []string
 	for i := range v.NumField() {

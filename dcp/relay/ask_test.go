@@ -229,7 +229,7 @@ func TestDeciderContextEndsWithTheRelay(t *testing.T) {
 }
 
 func TestAnInterceptedFrameIsReassembledAtAnySplit(t *testing.T) {
-	decider := new(asked)
+	decider := new(recordingDecider)
 	g := start(t, pipe, relay.Config{Decider: decider})
 	long := (&mcbp.Packet{
 		Magic: mcbp.MagicResponse, Opcode: mcbp.OpDCPStreamReq, Value: mutation(1, 1, relay.MaxAskBody)[mcbp.HeaderLen+34:],
@@ -257,7 +257,7 @@ func TestAnInterceptedFrameIsReassembledAtAnySplit(t *testing.T) {
 }
 
 func TestInterceptedFramesComeInBoundedBatches(t *testing.T) {
-	decider := new(asked)
+	decider := new(recordingDecider)
 	g := start(t, tcp, relay.Config{Decider: decider})
 	one := streamEnd(1, 1)
 	var data []byte

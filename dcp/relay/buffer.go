@@ -87,9 +87,9 @@ func (b *buffer) room(need int) []byte {
 	return b.bytes[b.end:]
 }
 
-// filled records that n bytes were read into the space that room returned. The buffer grows after a read that fills it, and
+// recordRead records that n bytes were read into the space that room returned. The buffer grows after a read that fills it, and
 // shrinks after many small ones in a row.
-func (b *buffer) filled(n int) {
+func (b *buffer) recordRead(n int) {
 	b.end += n
 	b.adapt(b.end)
 }
@@ -131,8 +131,8 @@ func (b *buffer) shrink() {
 	}
 }
 
-// small reports whether the buffer is as small as it gets.
-func (b *buffer) small() bool { return b.class == 0 }
+// isSmallest reports whether the buffer is as small as it gets.
+func (b *buffer) isSmallest() bool { return b.class == 0 }
 
 func (b *buffer) resize(class int) {
 	bytes := takeBuffer(class)

@@ -43,9 +43,9 @@ func newDirection(r *Relay, from Side) *direction {
 	d := &direction{r: r, from: from, out: r.outlets[from.Other()], meter: &r.meters[from]}
 	switch from {
 	case Consumer:
-		d.src, d.table = r.cfg.Consumer, r.cfg.ConsumerTable.marked(r.cfg.Confirmed != nil)
+		d.src, d.table = r.cfg.Consumer, r.cfg.ConsumerTable.withMarks(r.cfg.Confirmed != nil)
 	case Producer:
-		d.src, d.table = r.cfg.Producer, r.cfg.ProducerTable.marked(false)
+		d.src, d.table = r.cfg.Producer, r.cfg.ProducerTable.withMarks(false)
 	}
 	d.splicer = newSplicer(d)
 	return d
@@ -81,7 +81,7 @@ func (d *direction) run(ctx context.Context) error {
 // fill reads once into the buffer, at most limit bytes, after making room for need bytes, pending ones included.
 func (d *direction) fill(need, limit int) error {
 	n, err := d.read(need, limit)
-	d.buf.filled(n)
+	d.buf.recordRead(n)
 	return d.readFailure(err, len(d.buf.pending()) > 0)
 }
 
@@ -131,7 +131,7 @@ func (d *direction) receive(p []byte) (int, error) {
 
 // arm sets the read deadline that notices a quiet peer, or clears it if there is no memory to release.
 func (d *direction) arm(now time.Time) error {
-	switch wanted := !d.buf.small() || d.splicer.holds(); {
+	switch wanted := !d.buf.isSmallest() || d.splicer.hasPipe(); {
 	case wanted && d.deadline.Sub(now) < d.r.quiet/2:
 		d.deadline = now.Add(d.r.quiet)
 	case !wanted && !d.deadline.IsZero():

@@ -26,8 +26,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience limits waits; a working relay never gets near it.
-const patience = 20 * time.Second
+// testTimeout limits waits; a working relay never gets near it.
+const testTimeout = 20 * time.Second
 
 // rig is a running relay and the far ends of its two sockets.
 type rig struct {
@@ -68,7 +68,7 @@ func (g *rig) end() error {
 	select {
 	case <-g.done:
 		return g.err
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		require.Fail(g.t, "the relay did not end")
 		return nil
 	}
@@ -97,7 +97,7 @@ func (g *rig) expect(side relay.Side, want []byte) {
 func (g *rig) read(side relay.Side, n int) []byte {
 	g.t.Helper()
 	got := make([]byte, n)
-	require.NoError(g.t, g.far[side].SetReadDeadline(time.Now().Add(patience)))
+	require.NoError(g.t, g.far[side].SetReadDeadline(time.Now().Add(testTimeout)))
 	_, err := io.ReadFull(g.far[side], got)
 	require.NoError(g.t, err)
 	return got
@@ -145,27 +145,27 @@ func (f deciderFunc) Decide(ctx context.Context, side relay.Side, frames []mcbp.
 	return f(ctx, side, frames, verdicts)
 }
 
-// asked records the frames that a decider got, as copies.
-type asked struct {
+// recordingDecider records the frames that a decider got, as copies.
+type recordingDecider struct {
 	mu      sync.Mutex
 	batches [][]mcbp.Frame
 }
 
-func (a *asked) Decide(_ context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (d *recordingDecider) Decide(_ context.Context, _ relay.Side, frames []mcbp.Frame, _ []relay.Verdict) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	var batch []mcbp.Frame
 	for _, f := range frames {
 		batch = append(batch, append(mcbp.Frame(nil), f...))
 	}
-	a.batches = append(a.batches, batch)
+	d.batches = append(d.batches, batch)
 	return nil
 }
 
-func (a *asked) all() [][]mcbp.Frame {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.batches
+func (d *recordingDecider) all() [][]mcbp.Frame {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.batches
 }
 
 // mutation is a frame that passes, with a value of n different bytes.

@@ -136,7 +136,7 @@ func TestBuffersArePooled(t *testing.T) {
 		assert.Positive(t, found, "buffers of %d bytes", size)
 	}
 	a := newBuffer()
-	a.filled(len(a.room(1)))
+	a.recordRead(len(a.room(1)))
 	for range 100 {
 		given := &a.bytes[0]
 		a.free()
@@ -155,13 +155,13 @@ func TestBufferShrinksWhenReadsStaySmall(t *testing.T) {
 	b := newBuffer()
 	defer b.free()
 	for range bufferSizes {
-		b.filled(len(b.room(1)))
+		b.recordRead(len(b.room(1)))
 		b.consume(b.end)
 	}
 	require.Len(t, b.bytes, MaxBuffer)
 	for range lowReads * len(bufferSizes) {
 		b.room(1)
-		b.filled(100)
+		b.recordRead(100)
 		b.consume(100)
 	}
 	assert.Len(t, b.bytes, bufferSizes[0])
@@ -171,7 +171,7 @@ func TestBufferShrinksWhenReadsStaySmall(t *testing.T) {
 func TestOnlyAFewBuffersAreOfTheLargestSize(t *testing.T) {
 	fill := func(b *buffer) int {
 		for range bufferSizes {
-			b.filled(len(b.room(1)))
+			b.recordRead(len(b.room(1)))
 			b.consume(b.end)
 		}
 		return len(b.bytes)
@@ -199,7 +199,7 @@ func TestBufferKeepsWhatIsPending(t *testing.T) {
 	b := newBuffer()
 	defer b.free()
 	want := bytes.Repeat([]byte("0123456789"), 300)
-	b.filled(copy(b.room(1), want))
+	b.recordRead(copy(b.room(1), want))
 	b.consume(7)
 	want = want[7:]
 	require.GreaterOrEqual(t, len(b.room(50_000)), 50_000-len(want))

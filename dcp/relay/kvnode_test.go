@@ -83,7 +83,7 @@ func TestReplicationAndTakeoverBetweenEmbeddedNodes(t *testing.T) {
 	require.Eventually(t, func() bool {
 		got, err := consumer.VBucketSeqno(ctx, vb)
 		return err == nil && got.High == 250
-	}, patience, time.Millisecond)
+	}, testTimeout, time.Millisecond)
 	assert.GreaterOrEqual(t, r.Seen(vb), uint64(250))
 	assert.NotZero(t, r.Controls())
 

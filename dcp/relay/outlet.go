@@ -71,8 +71,8 @@ func (o *outlet) inject(frames []byte) error {
 	return nil
 }
 
-// wanted reports whether injected frames are waiting for the turn.
-func (o *outlet) wanted() bool {
+// hasInjected reports whether injected frames are waiting for the turn.
+func (o *outlet) hasInjected() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return len(o.queue) > 0
@@ -117,12 +117,12 @@ func (o *outlet) writeInjected(ctx context.Context) error {
 func (o *outlet) take(ctx context.Context) error {
 	select {
 	case o.turn <- struct{}{}:
-		return o.taken()
+		return o.beginTurn()
 	default:
 	}
 	select {
 	case o.turn <- struct{}{}:
-		return o.taken()
+		return o.beginTurn()
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
@@ -133,7 +133,7 @@ func (o *outlet) take(ctx context.Context) error {
 func (o *outlet) takeWatched(ctx context.Context) error {
 	select {
 	case o.turn <- struct{}{}:
-		return o.taken()
+		return o.beginTurn()
 	default:
 	}
 	ticker := time.NewTicker(o.stall / 8)
@@ -142,7 +142,7 @@ func (o *outlet) takeWatched(ctx context.Context) error {
 	for {
 		select {
 		case o.turn <- struct{}{}:
-			return o.taken()
+			return o.beginTurn()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-ticker.C:
@@ -155,7 +155,7 @@ func (o *outlet) takeWatched(ctx context.Context) error {
 	}
 }
 
-func (o *outlet) taken() error {
+func (o *outlet) beginTurn() error {
 	if err := o.drain(); err != nil {
 		o.give()
 		return err
@@ -216,18 +216,18 @@ func (o *outlet) write(b []byte) error {
 
 // send writes all of b to the socket.
 func (o *outlet) send(b []byte) error {
-	p := o.begin()
+	w := o.begin()
 	for len(b) > 0 {
 		piece := b
 		if o.records {
 			piece = b[:min(len(b), tlsRecord)]
 		}
-		if err := p.arm(); err != nil {
+		if err := w.arm(); err != nil {
 			return err
 		}
 		n, err := o.socket.Write(piece)
 		b = b[n:]
-		if err := p.judge(n, err); err != nil {
+		if err := w.judge(n, err); err != nil {
 			return err
 		}
 	}
@@ -248,11 +248,11 @@ func (o *outlet) begin() stallWatch {
 // arm sets a deadline, so that a stuck write returns and can be judged. The deadline is short, so that single accepted
 // bytes are noticed. A TLS connection does not survive a write timeout, so there each record gets one long deadline.
 // Setting deadlines costs time; one that still has half of its span is kept.
-func (p *stallWatch) arm() error {
-	o := p.o
+func (w *stallWatch) arm() error {
+	o := w.o
 	span := o.stall / 8
-	limit := p.waiting.Add(o.stall)
-	left := o.deadline.Sub(p.now)
+	limit := w.waiting.Add(o.stall)
+	left := o.deadline.Sub(w.now)
 	switch {
 	case o.records && left >= o.stall:
 		return nil
@@ -261,7 +261,7 @@ func (p *stallWatch) arm() error {
 	case left >= span/2 && !o.deadline.After(limit):
 		return nil
 	default:
-		o.deadline = p.now.Add(span)
+		o.deadline = w.now.Add(span)
 		if limit.Before(o.deadline) {
 			o.deadline = limit
 		}
@@ -273,26 +273,26 @@ func (p *stallWatch) arm() error {
 }
 
 // judge records how much a write has accepted, and returns a *[Failure] if the caller must give up.
-func (p *stallWatch) judge(n int, err error) error {
-	p.o.accepted.Add(uint64(n))
+func (w *stallWatch) judge(n int, err error) error {
+	w.o.accepted.Add(uint64(n))
 	switch {
 	case err == nil:
-		if p.o.records {
-			p.now = time.Now()
-			p.waiting = p.now
+		if w.o.records {
+			w.now = time.Now()
+			w.waiting = w.now
 		}
 		return nil
 	case !errors.Is(err, os.ErrDeadlineExceeded):
-		return &Failure{Side: p.o.side, Err: err}
+		return &Failure{Side: w.o.side, Err: err}
 	}
-	p.now = time.Now()
+	w.now = time.Now()
 	switch {
-	case p.o.records:
-		return &Failure{Side: p.o.side, Err: ErrStalled}
+	case w.o.records:
+		return &Failure{Side: w.o.side, Err: ErrStalled}
 	case n > 0:
-		p.waiting = p.now
-	case p.now.Sub(p.waiting) >= p.o.stall:
-		return &Failure{Side: p.o.side, Err: ErrStalled}
+		w.waiting = w.now
+	case w.now.Sub(w.waiting) >= w.o.stall:
+		return &Failure{Side: w.o.side, Err: ErrStalled}
 	}
 	return nil
 }

@@ -300,7 +300,7 @@ const (
 	actionMarks          = actionCount | actionConfirm
 )
 
-func (t *Table) marked(confirm bool) *Table {
+func (t *Table) withMarks(confirm bool) *Table {
 	c := *t
 	for i := range c.rows {
 		c.rows[i][mcbp.OpDCPControl] |= actionCount

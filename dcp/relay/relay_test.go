@@ -80,7 +80,7 @@ func TestFramesOfAllSizesPassOverTCP(t *testing.T) {
 	for _, got := range []relay.Traffic{stats.FromConsumer, stats.FromProducer} {
 		assert.EqualValues(t, 3*len(data), got.Bytes)
 		assert.EqualValues(t, 3*len(frames), got.Frames)
-		assert.WithinDuration(t, time.Now(), got.Last, patience)
+		assert.WithinDuration(t, time.Now(), got.Last, testTimeout)
 	}
 }
 
@@ -169,10 +169,10 @@ func TestMalformedFrameStopsTheRelayAfterWhatCameBefore(t *testing.T) {
 		"magic": badMagic, "magic like others": nearMagic, "parts": badParts, "key": longKey, "one too many": oneTooMany,
 		"length": badLength, "long ask": longAsk,
 	} {
-		for _, there := range []int{mcbp.HeaderLen, len(bad)} { // all of it, or only its header
-			t.Run(fmt.Sprintf("%s/%d", name, there), func(t *testing.T) {
+		for _, present := range []int{mcbp.HeaderLen, len(bad)} { // all of it, or only its header
+			t.Run(fmt.Sprintf("%s/%d", name, present), func(t *testing.T) {
 				g := start(t, pipe, relay.Config{MaxBody: 1 << 20})
-				g.writeAsync(relay.Producer, join(noop(7), bad[:there]))
+				g.writeAsync(relay.Producer, join(noop(7), bad[:present]))
 				g.expect(relay.Consumer, noop(7))
 				f := g.failure()
 				assert.Equal(t, relay.Producer, f.Side)
@@ -295,7 +295,7 @@ func TestFirstFailureIsTheOneReported(t *testing.T) {
 	assert.Same(t, mine, f.Err)
 }
 
-// The data direction is blocked for good, because its consumer does not read. That must not block the consumer's frames, our frames to the producer, or the decisions about them.
+// The data direction is permanently blocked, because its consumer does not read. That must not block the consumer's frames, our frames to the producer, or the decisions about them.
 func TestBlockedDataDirectionHoldsUpNothingElse(t *testing.T) {
 	long.Only(t)
 	g := start(t, tcp, relay.Config{})
@@ -356,7 +356,7 @@ func TestCrashClosesBothSocketsWhileAPeerDoesNotRead(t *testing.T) {
 	g.cancel(nil)
 	assert.ErrorIs(t, g.end(), context.Canceled)
 	for _, far := range g.far {
-		require.NoError(t, far.SetDeadline(time.Now().Add(patience)))
+		require.NoError(t, far.SetDeadline(time.Now().Add(testTimeout)))
 		_, err := io.Copy(io.Discard, far)
 		assert.NotErrorIs(t, err, os.ErrDeadlineExceeded, "closed")
 	}

@@ -42,8 +42,8 @@ type splicer struct {
 	offset      int32
 	header      [mcbp.HeaderLen]byte
 	near        bool // the kernel can look only at the first unread bytes (Linux before 6.9)
-	look        func(fd uintptr)
-	lookOrSleep func(fd uintptr) bool
+	tryPeek     func(fd uintptr)
+	peekOrSleep func(fd uintptr) bool
 }
 
 // newSplicer returns nil unless both sockets are plain TCP.
@@ -66,8 +66,8 @@ func newSplicer(d *direction) *splicer {
 	}
 	s.in = func(fd uintptr) bool { return s.splice(int(fd), s.w) }
 	s.push = func(fd uintptr) bool { return s.splice(s.r, int(fd)) }
-	s.look = func(fd uintptr) { s.glance(fd) }
-	s.lookOrSleep = func(fd uintptr) bool { return s.glance(fd) }
+	s.tryPeek = func(fd uintptr) { s.peekHeader(fd) }
+	s.peekOrSleep = func(fd uintptr) bool { return s.peekHeader(fd) }
 	return s
 }
 
@@ -131,9 +131,9 @@ func (s *splicer) receive(n int) (int, error) {
 
 // send moves the n bytes in the pipe to the other socket.
 func (s *splicer) send(n int) error {
-	p := s.d.out.begin()
+	w := s.d.out.begin()
 	for n > 0 {
-		if err := p.arm(); err != nil {
+		if err := w.arm(); err != nil {
 			return err
 		}
 		s.want, s.done, s.err = n, 0, nil
@@ -142,7 +142,7 @@ func (s *splicer) send(n int) error {
 			err = s.err
 		}
 		n -= s.done
-		if err := p.judge(s.done, err); err != nil {
+		if err := w.judge(s.done, err); err != nil {
 			return err
 		}
 	}
@@ -176,14 +176,14 @@ func (s *splicer) peek(offset int) mcbp.Frame {
 		return nil
 	}
 	s.offset, s.done = int32(offset), 0
-	if s.src.Control(s.look) != nil {
+	if s.src.Control(s.tryPeek) != nil {
 		return nil
 	}
-	return s.seen()
+	return s.peekedHeader()
 }
 
-// seen returns the header found by the last peek, or nil if it was incomplete or the peek failed.
-func (s *splicer) seen() mcbp.Frame {
+// peekedHeader returns the header found by the last peek, or nil if it was incomplete or the peek failed.
+func (s *splicer) peekedHeader() mcbp.Frame {
 	if s.err != nil || s.done < len(s.header) {
 		return nil
 	}
@@ -202,18 +202,18 @@ func (s *splicer) await() (mcbp.Frame, error) {
 			return nil, s.d.readFailure(err, false)
 		}
 		s.offset = 0
-		err := s.src.Read(s.lookOrSleep)
+		err := s.src.Read(s.peekOrSleep)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			s.d.buf.shrink()
 			s.release()
 			continue
 		}
-		return s.seen(), s.d.readFailure(err, false)
+		return s.peekedHeader(), s.d.readFailure(err, false)
 	}
 }
 
-// glance copies a header without taking it out of the socket. It returns false if nothing has arrived.
-func (s *splicer) glance(fd uintptr) bool {
+// peekHeader copies a header without taking it out of the socket. It returns false if nothing has arrived.
+func (s *splicer) peekHeader(fd uintptr) bool {
 	const peekOffset = 42 // SO_PEEK_OFF
 	s.done, s.err = 0, nil
 	if !s.near {
@@ -241,8 +241,8 @@ func (s *splicer) glance(fd uintptr) bool {
 	}
 }
 
-// holds reports whether there is an open pipe.
-func (s *splicer) holds() bool { return s != nil && s.open }
+// hasPipe reports whether there is an open pipe.
+func (s *splicer) hasPipe() bool { return s != nil && s.open }
 
 // release closes the pipe. The next use opens a new one.
 func (s *splicer) release() {

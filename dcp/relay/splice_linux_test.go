@@ -91,7 +91,7 @@ func TestAPipeThatIsTooSmallIsNotKept(t *testing.T) {
 	before := pipes(t)
 	d.splicer.least = 1 << 30
 	require.False(t, d.splicer.acquire())
-	require.False(t, d.splicer.holds())
+	require.False(t, d.splicer.hasPipe())
 	require.Equal(t, before, pipes(t))
 	d.splicer.least = 1
 	require.True(t, d.splicer.acquire(), "there may be room for pipes later")

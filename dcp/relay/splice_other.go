@@ -15,6 +15,6 @@ func (*splicer) await() (mcbp.Frame, error) { return nil, nil }
 
 func (*splicer) peek(int) mcbp.Frame { return nil }
 
-func (*splicer) holds() bool { return false }
+func (*splicer) hasPipe() bool { return false }
 
 func (*splicer) release() {}

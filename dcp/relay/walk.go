@@ -303,7 +303,7 @@ func (w *walk) stream(ctx context.Context, missing int) error {
 	}
 	w.buf.consume(len(w.data))
 	w.streamed = true
-	return w.long(missing)
+	return w.moveLongFrames(missing)
 }
 
 // streamNext waits for the frame after a streamed one. If that is long too, it is streamed without reading even its header.
@@ -325,15 +325,15 @@ func (d *direction) streamNext(ctx context.Context) (limit int, err error) {
 		return 0, err
 	}
 	defer w.out.give()
-	return 0, w.long(0)
+	return 0, w.moveLongFrames(0)
 }
 
 // runLength is how many bytes of long frames are moved at once if they have arrived. It matches the size of the pipe: longer
 // runs make fewer and fuller packets.
 const runLength = 1 << 20
 
-// long moves the rest of a frame and the long frames right behind it as they arrive. The caller has the turn.
-func (w *walk) long(left int) error {
+// moveLongFrames moves the rest of a frame and the long frames right behind it as they arrive. The caller has the turn.
+func (w *walk) moveLongFrames(left int) error {
 	for {
 		left += w.extend(left)
 		if left == 0 {
@@ -353,7 +353,7 @@ func (w *walk) long(left int) error {
 // extend finds and counts the long frames that have arrived behind the next left bytes, and returns their total length. It
 // stops when injected frames are waiting for the end of the run.
 func (w *walk) extend(left int) (more int) {
-	for left+more < runLength && !w.out.wanted() {
+	for left+more < runLength && !w.out.hasInjected() {
 		h := w.splicer.peek(left + more)
 		if h == nil {
 			break

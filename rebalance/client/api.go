@@ -89,7 +89,7 @@ type NewBucket struct {
 
 // Erase is the body of a request to flush or delete a bucket.
 type Erase struct {
-	// Confirm is required, because the documents are deleted for good. Without it, the answer says how many documents would be deleted.
+	// Confirm is required, because the documents are permanently deleted. Without it, the answer says how many documents would be deleted.
 	Confirm bool `json:"confirm,omitempty"`
 }
 

@@ -328,10 +328,10 @@ type activityReader struct {
 	onData func()
 }
 
-func (h activityReader) Read(p []byte) (int, error) {
-	n, err := h.Reader.Read(p)
+func (r activityReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
 	if n > 0 {
-		h.onData()
+		r.onData()
 	}
 	return n, err
 }

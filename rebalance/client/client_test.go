@@ -164,14 +164,14 @@ func TestASilentManagerTimesOut(t *testing.T) {
 		return api.Do(ctx, http.MethodGet, "/", nil, nil)
 	}
 	for name, c := range map[string]struct {
-		says  string
-		ask   func(context.Context, *client.Client) error
-		after time.Duration
+		message string
+		ask     func(context.Context, *client.Client) error
+		after   time.Duration
 	}{
 		"stream": {
-			says: "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\n\r\n" + `{"progress":{}}` + "\n", ask: follow, after: 20 * time.Second,
+			message: "HTTP/1.1 200 OK\r\nContent-Type: application/x-ndjson\r\n\r\n" + `{"progress":{}}` + "\n", ask: follow, after: 20 * time.Second,
 		},
-		"half an answer": {says: "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{", ask: ask, after: client.Longest + 20*time.Second},
+		"half an answer": {message: "HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{", ask: ask, after: client.Longest + 20*time.Second},
 		"no answer":      {ask: ask, after: client.Longest + 20*time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -182,7 +182,7 @@ func TestASilentManagerTimesOut(t *testing.T) {
 				go func() {
 					buffer := make([]byte, 4096)
 					_, _ = theirs.Read(buffer)
-					_, _ = theirs.Write([]byte(c.says))
+					_, _ = theirs.Write([]byte(c.message))
 				}()
 				began := time.Now()
 				err := c.ask(t.Context(), api)

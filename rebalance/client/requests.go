@@ -311,7 +311,7 @@ func (c *Client) Adopt(ctx context.Context, bucket string, request Adopt) (clust
 }
 
 // PromoteKept makes diverged copies active, and returns them. These are copies that the janitor has kept because they have changes that their actives
-// lack. Without promotion.Confirm, it fails with [CodeNotConfirmed], and the error says how many changes exist only on the kept copies, and how many
+// lack. Without promotion.Confirm, it fails with [CodeNotConfirmed], and the error says how many changes exist only on the diverged copies, and how many
 // only on the actives.
 func (c *Client) PromoteKept(ctx context.Context, bucket string, promotion cluster.KeptPromotion) (cluster.Divergence, error) {
 	return call[cluster.Divergence](ctx, c, http.MethodPost, path("/buckets", bucket, "promote-kept"), promotion)

@@ -104,7 +104,7 @@ type AutoFailoverDecision struct {
 	// Reason explains Refused.
 	Reason string `json:"reason,omitempty"`
 	// Waiting names the buckets that can't be failed over safely, and wait for the nodes. The other
-	// buckets are failed over all the same. It is empty if the refusal concerns the whole cluster.
+	// buckets are failed over anyway. It is empty if the refusal concerns the whole cluster.
 	Waiting []string  `json:"waiting,omitempty"`
 	At      time.Time `json:"at"`
 }

@@ -36,11 +36,11 @@ type DocumentsLostError struct {
 }
 
 func (e *DocumentsLostError) Error() string {
-	doing := "flushing"
+	activity := "flushing"
 	if e.Deleted {
-		doing = "deleting"
+		activity = "deleting"
 	}
-	text := fmt.Sprintf("%s bucket %q deletes %d documents for good", doing, e.Bucket, e.Documents)
+	text := fmt.Sprintf("%s bucket %q deletes %d documents for good", activity, e.Bucket, e.Documents)
 	if e.Uncounted > 0 {
 		text += fmt.Sprintf(", and those of %d vbuckets whose nodes do not answer", e.Uncounted)
 	}
@@ -95,8 +95,8 @@ func (e *BucketTakenError) Error() string {
 	return text
 }
 
-// about returns the node that the error's text names; see [names].
-func (e *BucketTakenError) about() string { return e.Node }
+// namedNode returns the node that the error's text names; see [namesNode].
+func (e *BucketTakenError) namedNode() string { return e.Node }
 
 // Unwrap returns the *[NodeTakenError], if the engine says which cluster it belongs to.
 func (e *BucketTakenError) Unwrap() error {

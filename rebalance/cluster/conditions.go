@@ -37,7 +37,7 @@ type UnmetError struct {
 func (e *UnmetError) Error() string {
 	text := "waiting for the cluster: " + e.Err.Error()
 	if len(e.Unmet) > 0 {
-		text += "; " + listed(e.Unmet, func(u Unmet) string { return u.Reason })
+		text += "; " + listProblems(e.Unmet, func(u Unmet) string { return u.Reason })
 	}
 	return text
 }

@@ -74,7 +74,7 @@ func (s SavedChanges) String() string {
 
 // KeptPromotion is a request to make diverged copies active. These are copies outside their vbucket's chain that the janitor has kept instead of deleting them.
 type KeptPromotion struct {
-	// Node is the node that has the kept copies.
+	// Node is the node that has the diverged copies.
 	Node string `json:"node"`
 	// VBuckets selects the copies to promote. If it is empty, a copy is selected if it has more unique changes than its active does.
 	VBuckets []uint16 `json:"vbuckets,omitempty"`
@@ -92,10 +92,10 @@ func (e *PromotionNotConfirmedError) Error() string {
 	return fmt.Sprintf("promoting diverged copies of %q loses the changes that only the current actives have: %s", e.Bucket, e.Copies)
 }
 
-// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which the node has no kept copy.
+// NoKeptCopyError means that a [KeptPromotion] selects no copy at all, or names a vbucket of which the node has no diverged copy.
 type NoKeptCopyError struct {
 	Bucket, Node string
-	// VBuckets lists the selected vbuckets of which the node has no kept copy.
+	// VBuckets lists the selected vbuckets of which the node has no diverged copy.
 	VBuckets []uint16
 }
 
@@ -123,7 +123,7 @@ func (e *DivergedCopies) Error() string {
 	for _, node := range nodes {
 		discard = append(discard, advice.Diverged(node).Command)
 		if slices.ContainsFunc(e.Copies.On(node), func(c DivergedCopy) bool { return c.Changes > c.Missing }) {
-			promote = append(promote, advice.KeptHasMore(e.Bucket, node).Command)
+			promote = append(promote, advice.DivergedHasMore(e.Bucket, node).Command)
 		}
 	}
 	if copies == "" {

@@ -124,19 +124,19 @@ type NodeError struct {
 }
 
 func (e *NodeError) Error() string {
-	if names(e.Err, e.Node) {
+	if namesNode(e.Err, e.Node) {
 		return e.Err.Error()
 	}
 	return fmt.Sprintf("node %s: %v", e.Node, e.Err)
 }
 
-// names reports whether the error's text already names the node. Errors of this package say so with a method about, which returns that node.
-func names(err error, node string) bool {
+// namesNode reports whether the error's text already names the node. Errors of this package say so with a method about, which returns that node.
+func namesNode(err error, node string) bool {
 	switch e := err.(type) { //nolint:errorlint // a wrapped error's node may not be in the text
 	case *kv.ConnectError:
 		return e.Node == node
-	case interface{ about() string }:
-		return e.about() == node
+	case interface{ namedNode() string }:
+		return e.namedNode() == node
 	}
 	return false
 }
@@ -164,8 +164,8 @@ func (e *AgentError) Error() string {
 
 func (e *AgentError) Unwrap() error { return e.Err }
 
-// about returns the node that the error's text names; see [names].
-func (e *AgentError) about() string { return e.Node }
+// namedNode returns the node that the error's text names; see [namesNode].
+func (e *AgentError) namedNode() string { return e.Node }
 
 // AgentRestartedError means that a node's agent was restarted, which also restarted all replications into the node.
 type AgentRestartedError struct{ Node string }
@@ -174,8 +174,8 @@ func (e *AgentRestartedError) Error() string {
 	return fmt.Sprintf("the agent of node %s was restarted", e.Node)
 }
 
-// about returns the node that the error's text names; see [names].
-func (e *AgentRestartedError) about() string { return e.Node }
+// namedNode returns the node that the error's text names; see [namesNode].
+func (e *AgentRestartedError) namedNode() string { return e.Node }
 
 // ReplacedError means that the agents now follow another manager. This manager has stopped and makes no more changes.
 type ReplacedError struct {
@@ -405,8 +405,8 @@ func allProblems(errs []error, vbs map[uint16]error) []error {
 	return all
 }
 
-// listed spells out the first problems and counts the rest.
-func listed[T any](problems []T, text func(T) string) string {
+// listProblems spells out the first problems and counts the rest.
+func listProblems[T any](problems []T, text func(T) string) string {
 	var texts []string
 	for _, problem := range problems[:min(len(problems), describedProblems)] {
 		texts = append(texts, text(problem))

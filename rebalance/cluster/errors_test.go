@@ -52,7 +52,7 @@ type silent struct{ err error }
 func (s silent) Error() string { return s.err.Error() }
 func (s silent) Unwrap() error { return s.err }
 
-// Names chosen by users may contain anything. The commands in errors can be pasted into a shell all the same.
+// Names chosen by users may contain anything. The commands in errors can be pasted into a shell anyway.
 func TestNamesInCommandsAreQuoted(t *testing.T) {
 	for name, want := range map[string]string{
 		"n1.rack-2": "n1.rack-2", "n1;reboot": "'n1;reboot'", "$(x)": "'$(x)'", "o'neil": `'o'\''neil'`, "": "''", "Žofie": "'Žofie'",

@@ -39,8 +39,8 @@ func (e *NodeTakenError) Error() string {
 		e.Node, cluster, e.UUID, advice.NodeTaken().Command)
 }
 
-// about returns the node that the error's text names; see [names].
-func (e *NodeTakenError) about() string { return e.Node }
+// namedNode returns the node that the error's text names; see [namesNode].
+func (e *NodeTakenError) namedNode() string { return e.Node }
 
 // SameEngineError means that a KV engine is already a member under another name.
 type SameEngineError struct {

@@ -25,7 +25,7 @@ type NodeNotReadyError struct {
 }
 
 func (e *NodeNotReadyError) Error() string {
-	if names(e.Missing, e.Node) {
+	if namesNode(e.Missing, e.Node) {
 		return e.Missing.Error()
 	}
 	return fmt.Sprintf("node %s is not ready: %v", e.Node, e.Missing)
@@ -253,5 +253,5 @@ func (e *NodeDownError) Error() string {
 
 func (e *NodeDownError) Unwrap() error { return e.Err }
 
-// about returns the node that the error's text names; see [names].
-func (e *NodeDownError) about() string { return e.Node }
+// namedNode returns the node that the error's text names; see [namesNode].
+func (e *NodeDownError) namedNode() string { return e.Node }

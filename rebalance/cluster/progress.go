@@ -101,7 +101,7 @@ type Rate struct {
 	Bytes float64 `json:"bytes_per_second"`
 }
 
-// MoveStatus is a move under way.
+// MoveStatus is a move in progress.
 type MoveStatus struct {
 	Bucket string `json:"bucket"`
 	VB     uint16 `json:"vb"`
@@ -140,7 +140,7 @@ func (s Stuck) String() string {
 	if len(s.Moves) == 0 {
 		return fmt.Sprintf("%s %q", s.Stage, s.Bucket)
 	}
-	return listed(s.Moves, MoveStatus.String)
+	return listProblems(s.Moves, MoveStatus.String)
 }
 
 // Step is one stage of a vbucket's move.

@@ -76,7 +76,7 @@ type JanitorError struct {
 }
 
 func (e *JanitorError) Error() string {
-	return fmt.Sprintf("janitor could not repair %q: %s", e.Bucket, listed(e.Errs, error.Error))
+	return fmt.Sprintf("janitor could not repair %q: %s", e.Bucket, listProblems(e.Errs, error.Error))
 }
 
 // Unwrap returns the individual problems.
@@ -174,7 +174,7 @@ type FailoverError struct {
 }
 
 func (e *FailoverError) Error() string {
-	return fmt.Sprintf("failover of %q is not complete: %s", e.Bucket, listed(e.Errs, error.Error))
+	return fmt.Sprintf("failover of %q is not complete: %s", e.Bucket, listProblems(e.Errs, error.Error))
 }
 
 // Unwrap returns the individual problems.

@@ -108,7 +108,7 @@ type BucketStatus struct {
 	// Kept lists, by vbucket, the nodes with a diverged copy: one that is outside the chain, but was not deleted because it has data that the active
 	// lacks.
 	Kept map[uint16][]string `json:"kept,omitempty"`
-	// KeptChanges counts the changes by which the kept copies diverge from their actives.
+	// KeptChanges counts the changes by which the diverged copies diverge from their actives.
 	KeptChanges Divergence `json:"kept_changes,omitempty"`
 	// Losses are acknowledged changes that may be missing, from the last few days. Emptied vbuckets stay listed until that is acknowledged.
 	Losses []PossibleLoss `json:"losses,omitempty"`

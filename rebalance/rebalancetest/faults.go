@@ -52,7 +52,7 @@ func (m *machine) isAgentDown() bool {
 
 // Partition cuts a group of machines off from all others, until [Kit.Heal]. A name is a node's, or
 // [Manager]. The group's members still reach each other, and leave any earlier group. Clients stay
-// with the machines that are in no group. Packets are dropped in silence: connections stall, and
+// with the machines that are in no group. Packets are dropped silently: connections stall, and
 // dials hang.
 func (k *Kit) Partition(names ...string) {
 	k.t.Helper()

@@ -44,7 +44,7 @@ func (s *Schedule) forget(g *group) {
 	for _, number := range []int{g.from, g.to} {
 		n := &s.nodes[number]
 		n.remaining--
-		if g.handover() {
+		if g.changesActive() {
 			n.handovers--
 		}
 	}

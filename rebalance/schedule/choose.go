@@ -34,7 +34,7 @@ func (s *Schedule) NextFew(most int) []Move {
 		}
 		top := s.queue[0]
 		g := &s.groups[top.group]
-		if !s.possible(g) {
+		if !s.canStart(g) {
 			s.queue.pop()
 			continue
 		}
@@ -85,7 +85,7 @@ func (s *Schedule) collect(number int) {
 				emptied = emptied || last == 0
 				continue
 			}
-			if g.seen != s.round && s.possible(g) {
+			if g.seen != s.round && s.canStart(g) {
 				g.seen = s.round
 				s.queue = append(s.queue, s.score(int(m.group)))
 			}
@@ -105,8 +105,8 @@ func (s *Schedule) anyFull(nodes *[3]int32) bool {
 	return false
 }
 
-// possible reports whether the limits allow a move of the group to start.
-func (s *Schedule) possible(g *group) bool {
+// canStart reports whether the limits allow a move of the group to start.
+func (s *Schedule) canStart(g *group) bool {
 	for _, number := range g.backfill {
 		if s.full[number] {
 			return false
@@ -140,12 +140,12 @@ func (s *Schedule) start(index int) Move {
 	for _, number := range g.ends() {
 		n := &s.nodes[number]
 		n.moves++
-		if g.handover() {
+		if g.changesActive() {
 			n.handovers--
 			n.countdown--
 		}
 	}
-	if g.handover() {
+	if g.changesActive() {
 		s.nodes[g.to].towards++
 	}
 	return move
@@ -179,7 +179,7 @@ func (s *Schedule) score(index int) candidate {
 	for _, link := range g.links {
 		c.connections -= s.links[link]
 	}
-	if g.handover() {
+	if g.changesActive() {
 		c.spread = 1000 - s.nodes[g.to].towards
 		c.compaction = 1000 - s.nodes[g.to].countdown - s.nodes[g.from].countdown
 	}

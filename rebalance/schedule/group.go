@@ -23,12 +23,12 @@ type group struct {
 	seen int
 }
 
-// handover reports whether the active changes.
-func (g *group) handover() bool { return g.from != g.to }
+// changesActive reports whether the active changes.
+func (g *group) changesActive() bool { return g.from != g.to }
 
 // ends are the old and the new active; just one if they are the same.
 func (g *group) ends() []int {
-	if g.handover() {
+	if g.changesActive() {
 		return []int{g.from, g.to}
 	}
 	return []int{g.from}
@@ -162,7 +162,7 @@ func (s *Schedule) count(g *group) {
 		n := &s.nodes[number]
 		n.initial++
 		n.remaining++
-		if g.handover() {
+		if g.changesActive() {
 			n.handovers++
 		}
 	}

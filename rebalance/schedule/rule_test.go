@@ -68,7 +68,7 @@ func (r *rule) next(s *Schedule) []int {
 	}
 	// The schedule has already chosen: undo the countdowns of its starts.
 	for _, move := range s.inFlight {
-		if move.group == noGroup || !s.groups[move.group].handover() {
+		if move.group == noGroup || !s.groups[move.group].changesActive() {
 			continue
 		}
 		for _, number := range s.groups[move.group].ends() {
@@ -82,7 +82,7 @@ func (r *rule) next(s *Schedule) []int {
 		best := -1
 		var bestScore [6]int
 		for i, move := range r.left {
-			if !r.possible(move, countdowns, compacting) {
+			if !r.canStart(move, countdowns, compacting) {
 				continue
 			}
 			score := r.score(move, countdowns)
@@ -118,7 +118,7 @@ func (r *rule) backfills(name string) int {
 	return n
 }
 
-func (r *rule) possible(m Move, countdowns map[string]int, compacting map[string]bool) bool {
+func (r *rule) canStart(m Move, countdowns map[string]int, compacting map[string]bool) bool {
 	for _, name := range backfillNodes(m) {
 		if r.backfills(name) >= r.limits.BackfillsPerNode {
 			return false

@@ -195,7 +195,7 @@ func (s *Schedule) MoveDone(vb int) {
 	}
 	s.nodes[g.from].remaining--
 	s.nodes[g.to].remaining--
-	if g.handover() {
+	if g.changesActive() {
 		s.nodes[g.to].towards--
 	}
 }

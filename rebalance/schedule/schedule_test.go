@@ -16,10 +16,10 @@ func randomMoves(t *rapid.T) []Move {
 	nodes := rapid.IntRange(1, 8).Draw(t, "nodes")
 	copies := rapid.IntRange(1, min(4, nodes)).Draw(t, "copies")
 	vbuckets := rapid.IntRange(0, 40).Draw(t, "vbuckets")
-	dice := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
+	rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
 	chain := func() []string {
 		members := make([]string, copies)
-		for i, n := range dice.Perm(nodes)[:copies] {
+		for i, n := range rng.Perm(nodes)[:copies] {
 			members[i] = string(rune('A' + n))
 		}
 		return members
@@ -27,7 +27,7 @@ func randomMoves(t *rapid.T) []Move {
 	moves := make([]Move, vbuckets)
 	for vb := range moves {
 		moves[vb] = Move{VB: vb, Old: chain(), New: chain()}
-		switch dice.IntN(10) {
+		switch rng.IntN(10) {
 		case 0:
 			moves[vb].Old = make([]string, copies)
 		case 1:
@@ -145,7 +145,7 @@ func checkCounters(t require.TestingT, s *Schedule) {
 		for _, number := range g.ends() {
 			moves[number]++
 		}
-		if g.handover() {
+		if g.changesActive() {
 			towards[g.to]++
 		}
 	}

@@ -76,7 +76,7 @@ func lowerBound(moves []Move) int {
 
 // shuffledMoves moves every vbucket from one random chain to another.
 func shuffledMoves(vbuckets, nodes, copies int) []Move {
-	dice := rand.New(rand.NewPCG(uint64(vbuckets), uint64(nodes)))
+	rng := rand.New(rand.NewPCG(uint64(vbuckets), uint64(nodes)))
 	names := make([]string, nodes)
 	for i := range names {
 		names[i] = fmt.Sprintf("n%d", i)
@@ -84,7 +84,7 @@ func shuffledMoves(vbuckets, nodes, copies int) []Move {
 	chain := func() []string {
 		var members []string
 		for len(members) < copies {
-			name := names[dice.IntN(nodes)]
+			name := names[rng.IntN(nodes)]
 			for _, member := range members {
 				if member == name {
 					name = ""

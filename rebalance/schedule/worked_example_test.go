@@ -30,7 +30,7 @@ func vbuckets(moves []Move) []int {
 func scores(s *Schedule) map[int][6]int {
 	tuples := map[int][6]int{}
 	for index := range s.groups {
-		if g := &s.groups[index]; len(g.vbuckets) > 0 && s.possible(g) {
+		if g := &s.groups[index]; len(g.vbuckets) > 0 && s.canStart(g) {
 			c := s.score(index)
 			tuples[c.vb] = [6]int{c.bottleneck, c.connections, c.spread, c.idle, c.compaction, c.vb}
 		}

@@ -21,7 +21,7 @@ import (
 // backupEnd.
 const backupVersion = 1
 
-// BackupPrefix is what every backup starts with, whatever its version.
+// BackupPrefix is what every backup starts with, regardless of its version.
 const BackupPrefix = `{"shearpin_store_backup":`
 
 type backupHead struct {
@@ -176,26 +176,26 @@ func readBackup(r io.Reader) (entries []Entry, err error) {
 		if bytes.HasSuffix(line, []byte("\r\n")) {
 			line = append(line[:len(line)-2], '\n')
 		}
-		var is struct {
+		var record struct {
 			backupHead
 			backupEntry
 			backupEnd
 		}
-		if err := json.Unmarshal(line, &is); err != nil {
+		if err := json.Unmarshal(line, &record); err != nil {
 			return nil, &BackupError{fmt.Sprintf("line %d: %v", number, err)}
 		}
 		switch {
-		case number == 1 && is.Backup == 0:
+		case number == 1 && record.Backup == 0:
 			return nil, &BackupError{"it has no backup header"}
-		case number == 1 && is.Backup != backupVersion:
-			return nil, &BackupError{fmt.Sprintf("it has version %d, this program supports %d", is.Backup, backupVersion)}
-		case number > 1 && is.Entries != nil:
-			if *is.Entries != len(entries) || is.SHA256 != hex.EncodeToString(sum.Sum(nil)) {
+		case number == 1 && record.Backup != backupVersion:
+			return nil, &BackupError{fmt.Sprintf("it has version %d, this program supports %d", record.Backup, backupVersion)}
+		case number > 1 && record.Entries != nil:
+			if *record.Entries != len(entries) || record.SHA256 != hex.EncodeToString(sum.Sum(nil)) {
 				return nil, &BackupError{"its checksum is wrong"}
 			}
 			return entries, nil
 		case number > 1:
-			entries = append(entries, Entry(is.backupEntry))
+			entries = append(entries, Entry(record.backupEntry))
 		}
 		_, _ = sum.Write(line) // it never fails
 	}

@@ -107,13 +107,13 @@ func TestABackupIsRestoredHoweverItWasSaved(t *testing.T) {
 	}
 }
 
-// full refuses all writes after some.
-type full struct {
+// fullStore refuses all writes after some.
+type fullStore struct {
 	store.Store
 	left int
 }
 
-func (s *full) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+func (s *fullStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
 	if s.left--; s.left < 0 {
 		return 0, errors.New("no room")
 	}
@@ -125,7 +125,7 @@ func TestAStoreThatWasRestoredInPartIsNotOpened(t *testing.T) {
 	for writes := 1; ; writes++ {
 		s := store.NewMemory()
 		defer s.Close()
-		if store.Restore(t.Context(), bytes.NewReader(text), &full{s, writes}) == nil {
+		if store.Restore(t.Context(), bytes.NewReader(text), &fullStore{s, writes}) == nil {
 			assert.Greater(t, writes, 4)
 			break
 		}

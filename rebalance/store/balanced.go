@@ -15,8 +15,8 @@ import (
 
 const (
 	balancedPrefix = "balanced/"
-	// keptBalanced is how many maps are kept: the target of a stopped rebalance, the map before it, and one from before a failover.
-	keptBalanced = 3
+	// maxBalancedMaps is how many maps are kept: the target of a stopped rebalance, the map before it, and one from before a failover.
+	maxBalancedMaps = 3
 )
 
 // balancedDocument is the stored form. Chains refer to nodes by their index in the map's Members.
@@ -34,7 +34,7 @@ type balancedStored struct {
 
 // Balanced returns the saved balanced maps of the bucket with this UUID, newest first. There may be none.
 func (b *Buckets) Balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, error) {
-	past, _, err := b.balanced(ctx, bucket, uuid)
+	past, _, err := b.readBalanced(ctx, bucket, uuid)
 	return past, err
 }
 
@@ -45,13 +45,13 @@ func (b *Buckets) KeepBalanced(ctx context.Context, bucket, uuid string, m vbmap
 		return fmt.Errorf("bucket %q: %w", bucket, err)
 	}
 	for {
-		past, revision, err := b.balanced(ctx, bucket, uuid)
+		past, revision, err := b.readBalanced(ctx, bucket, uuid)
 		if _, corrupt := errors.AsType[*CorruptError](err); err != nil && !corrupt {
 			return err
 		}
 		past = slices.DeleteFunc(past, func(other vbmap.Past) bool { return sameNodes(other.Nodes, m.Nodes) })
 		past = slices.Insert(past, 0, m)
-		err = writeJSON(ctx, b.store, balancedPrefix+bucket, encodeBalanced(uuid, past[:min(len(past), keptBalanced)]), revision)
+		err = writeJSON(ctx, b.store, balancedPrefix+bucket, encodeBalanced(uuid, past[:min(len(past), maxBalancedMaps)]), revision)
 		if !errors.Is(err, ErrConflict) {
 			return err
 		}
@@ -70,7 +70,7 @@ func sameNodes(a, b []vbmap.Node) bool {
 	return maps.Equal(names(a), names(b))
 }
 
-func (b *Buckets) balanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, uint64, error) {
+func (b *Buckets) readBalanced(ctx context.Context, bucket, uuid string) ([]vbmap.Past, uint64, error) {
 	key := balancedPrefix + bucket
 	var doc balancedDocument
 	revision, err := readJSON(ctx, b.store, key, &doc)

@@ -63,13 +63,13 @@ func TestBalancedMapsAreKeptNewestFirst(t *testing.T) {
 	assert.Empty(t, docs, "they are no buckets")
 }
 
-// interrupted runs a callback between a read and the following write.
-type interrupted struct {
+// interruptedStore runs a callback between a read and the following write.
+type interruptedStore struct {
 	store.Store
 	meanwhile func()
 }
 
-func (s *interrupted) Get(ctx context.Context, key string) ([]byte, uint64, error) {
+func (s *interruptedStore) Get(ctx context.Context, key string) ([]byte, uint64, error) {
 	value, revision, err := s.Store.Get(ctx, key)
 	if meanwhile := s.meanwhile; meanwhile != nil {
 		s.meanwhile = nil
@@ -83,7 +83,7 @@ func TestAConcurrentlySavedBalancedMapIsNotLost(t *testing.T) {
 	defer memory.Close()
 	theirs, err := store.NewBuckets(t.Context(), memory)
 	require.NoError(t, err)
-	s := &interrupted{Store: memory}
+	s := &interruptedStore{Store: memory}
 	ours, err := store.NewBuckets(t.Context(), s)
 	require.NoError(t, err)
 	first := vbmap.Past{Map: vbmap.Map{{"n0"}}, Nodes: nodesNamed("n0")}

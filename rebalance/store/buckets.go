@@ -53,13 +53,13 @@ func SetFilling(ctx context.Context, s Store, filling bool) error {
 	if err := checkSchema(ctx, s); err != nil {
 		return err
 	}
-	is, err := readCounter(ctx, s, fillingKey)
+	count, err := readCounter(ctx, s, fillingKey)
 	switch {
 	case err != nil:
-	case filling && is.revision == 0:
+	case filling && count.revision == 0:
 		_, err = s.CompareAndSet(ctx, fillingKey, []byte("1"), 0)
-	case !filling && is.revision > 0:
-		err = s.Delete(ctx, fillingKey, is.revision)
+	case !filling && count.revision > 0:
+		err = s.Delete(ctx, fillingKey, count.revision)
 	}
 	return err
 }

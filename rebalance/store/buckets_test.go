@@ -306,9 +306,9 @@ func TestAStoreIsUntouchedUntilItsFirstBucketsExist(t *testing.T) {
 	defer memory.Close()
 	requireUntouched := func(want bool) {
 		t.Helper()
-		is, err := store.Untouched(t.Context(), memory)
+		ok, err := store.Untouched(t.Context(), memory)
 		require.NoError(t, err)
-		require.Equal(t, want, is)
+		require.Equal(t, want, ok)
 	}
 	for _, filling := range []bool{false, true, true} {
 		require.NoError(t, store.SetFilling(t.Context(), memory, filling))

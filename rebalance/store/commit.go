@@ -98,8 +98,8 @@ func (b *Buckets) pauseAfter(write time.Duration, vbuckets int) time.Duration {
 }
 
 // awaitNextWrite waits until the next write may begin, or until another writer has dealt with c.
-func (l *commitQueue) awaitNextWrite(ctx context.Context, c *commit) {
-	pause := time.Until(l.nextWrite)
+func (q *commitQueue) awaitNextWrite(ctx context.Context, c *commit) {
+	pause := time.Until(q.nextWrite)
 	if pause <= 0 {
 		return
 	}

@@ -12,13 +12,13 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// gated is a store whose writes wait until the test lets them pass, one by one.
-type gated struct {
+// gatedStore is a store whose writes wait until the test lets them pass, one by one.
+type gatedStore struct {
 	Store
 	pass chan struct{}
 }
 
-func (g *gated) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
+func (g *gatedStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
 	select {
 	case <-g.pass:
 		return g.Store.CompareAndSet(ctx, key, value, expected)
@@ -28,7 +28,7 @@ func (g *gated) CompareAndSet(ctx context.Context, key string, value []byte, exp
 }
 
 // openGate returns a store with a bucket of five vbuckets, all [a b], whose next write waits.
-func openGate(t *testing.T) (*Buckets, *gated) {
+func openGate(t *testing.T) (*Buckets, *gatedStore) {
 	t.Helper()
 	memory := NewMemory()
 	t.Cleanup(func() { assert.NoError(t, memory.Close()) })
@@ -40,7 +40,7 @@ func openGate(t *testing.T) (*Buckets, *gated) {
 	}
 	_, err = buckets.Create(t.Context(), doc)
 	require.NoError(t, err)
-	gate := &gated{Store: memory, pass: make(chan struct{})}
+	gate := &gatedStore{Store: memory, pass: make(chan struct{})}
 	return &Buckets{store: gate, queues: map[string]*commitQueue{}}, gate
 }
 
@@ -131,8 +131,8 @@ func TestACancelledCommitLeavesTheQueue(t *testing.T) {
 	})
 }
 
-// shared makes a store look like one that several managers have.
-type shared struct {
+// sharedStore makes a store look like one that several managers have.
+type sharedStore struct {
 	Store
 	lease
 }
@@ -148,7 +148,7 @@ func TestASharedStoreThatIsSlowGetsFewerWrites(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			buckets, gate := openGate(t)
 			assert.Equal(t, pausePerVBucket, buckets.pauseAfter(write, 1), "a file gets no such rest: clients would wait for nothing")
-			buckets.store = shared{Store: gate}
+			buckets.store = sharedStore{Store: gate}
 			first := commitLater(t.Context(), buckets, 0, "b", "a")
 			second := commitLater(t.Context(), buckets, 1, "b", "a")
 			<-time.After(write)

@@ -136,18 +136,18 @@ func encode(d BucketDoc) ([]byte, error) {
 // nodeIndex numbers node names in order of appearance.
 type nodeIndex map[string]int
 
-func (p nodeIndex) chain(nodes []string) []int { return p.add(make([]int, 0, len(nodes)), nodes) }
+func (ni nodeIndex) chain(nodes []string) []int { return ni.add(make([]int, 0, len(nodes)), nodes) }
 
-func (p nodeIndex) add(numbers []int, nodes []string) []int {
+func (ni nodeIndex) add(numbers []int, nodes []string) []int {
 	for _, node := range nodes {
 		if node == vbmap.Undefined {
 			numbers = append(numbers, undefinedNode)
 			continue
 		}
-		number, ok := p[node]
+		number, ok := ni[node]
 		if !ok {
-			number = len(p)
-			p[node] = number
+			number = len(ni)
+			ni[node] = number
 		}
 		numbers = append(numbers, number)
 	}
@@ -155,7 +155,7 @@ func (p nodeIndex) add(numbers []int, nodes []string) []int {
 }
 
 // appendMap appends a map as a further field of an object, unless it is empty.
-func (p nodeIndex) appendMap(text []byte, field string, m vbmap.Map) []byte {
+func (ni nodeIndex) appendMap(text []byte, field string, m vbmap.Map) []byte {
 	if len(m) == 0 {
 		return text
 	}
@@ -163,7 +163,7 @@ func (p nodeIndex) appendMap(text []byte, field string, m vbmap.Map) []byte {
 	before, numbers := byte('['), []int(nil)
 	for _, chain := range m {
 		text = append(text, before, '[')
-		numbers = p.add(numbers[:0], chain)
+		numbers = ni.add(numbers[:0], chain)
 		for i, number := range numbers {
 			if i > 0 {
 				text = append(text, ',')
@@ -175,22 +175,22 @@ func (p nodeIndex) appendMap(text []byte, field string, m vbmap.Map) []byte {
 	return append(text, ']')
 }
 
-func (p nodeIndex) chains(m vbmap.Map) [][]int {
+func (ni nodeIndex) chains(m vbmap.Map) [][]int {
 	if m == nil {
 		return nil
 	}
 	chains, all := make([][]int, len(m)), make([]int, 0, len(m)*2)
 	for vb, chain := range m {
 		from := len(all)
-		all = p.add(all, chain)
+		all = ni.add(all, chain)
 		chains[vb] = all[from:]
 	}
 	return chains
 }
 
-func (p nodeIndex) list() []string {
-	names := make([]string, len(p))
-	for name, number := range p {
+func (ni nodeIndex) list() []string {
+	names := make([]string, len(ni))
+	for name, number := range ni {
 		names[number] = name
 	}
 	return names

@@ -106,8 +106,8 @@ type acknowledged struct {
 	highest uint64
 }
 
-// hear handles a line from the child.
-func (a *acknowledged) hear(t *testing.T, line string) {
+// handleLine handles a line from the child.
+func (a *acknowledged) handleLine(t *testing.T, line string) {
 	t.Helper()
 	var (
 		key      string
@@ -154,17 +154,17 @@ func killAfter(t *testing.T, path string, lines int, known *acknowledged) {
 	t.Helper()
 	child := exec.CommandContext(t.Context(), os.Args[0])
 	child.Env = append(os.Environ(), writerEnv+"="+path)
-	said, err := child.StdoutPipe()
+	output, err := child.StdoutPipe()
 	require.NoError(t, err)
 	require.NoError(t, child.Start())
-	heard, scanner := 0, bufio.NewScanner(said)
+	heard, scanner := 0, bufio.NewScanner(output)
 	for heard < lines && scanner.Scan() {
 		heard++
-		known.hear(t, scanner.Text())
+		known.handleLine(t, scanner.Text())
 	}
 	require.NoError(t, child.Process.Kill())
 	for scanner.Scan() {
-		known.hear(t, scanner.Text())
+		known.handleLine(t, scanner.Text())
 	}
 	require.NoError(t, scanner.Err())
 	err = child.Wait()
@@ -205,8 +205,8 @@ func TestASecondProcessIsRefused(t *testing.T) {
 	s := openFile(t, path)
 	child := exec.CommandContext(t.Context(), os.Args[0])
 	child.Env = append(os.Environ(), writerEnv+"="+path)
-	said, err := child.Output()
+	output, err := child.Output()
 	require.NoError(t, err)
-	assert.Contains(t, string(said), fmt.Sprintf("failed %s: %v", path, store.ErrInUse))
+	assert.Contains(t, string(output), fmt.Sprintf("failed %s: %v", path, store.ErrInUse))
 	set(t, s, "key", "the first goes on")
 }

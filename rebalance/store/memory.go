@@ -34,7 +34,7 @@ func NewMemory() *Memory {
 func (m *Memory) Get(ctx context.Context, key string) ([]byte, uint64, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.usable(ctx); err != nil {
+	if err := m.checkUsable(ctx); err != nil {
 		return nil, 0, err
 	}
 	entry, ok := m.entries[key]
@@ -73,7 +73,7 @@ func (m *Memory) Delete(ctx context.Context, key string, expected uint64) error 
 func (m *Memory) List(ctx context.Context, prefix string) ([]Entry, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.usable(ctx); err != nil {
+	if err := m.checkUsable(ctx); err != nil {
 		return nil, err
 	}
 	var found []Entry
@@ -91,7 +91,7 @@ func (m *Memory) List(ctx context.Context, prefix string) ([]Entry, error) {
 func (m *Memory) Watch(ctx context.Context, prefix string) (<-chan Change, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if err := m.usable(ctx); err != nil {
+	if err := m.checkUsable(ctx); err != nil {
 		return nil, err
 	}
 	w := newWatch(prefix)
@@ -118,8 +118,8 @@ func (m *Memory) Close() error {
 	return nil
 }
 
-// usable returns an error if the store is closed or ctx has ended. The caller holds the lock.
-func (m *Memory) usable(ctx context.Context) error {
+// checkUsable returns an error if the store is closed or ctx has ended. The caller holds the lock.
+func (m *Memory) checkUsable(ctx context.Context) error {
 	select {
 	case <-m.closed:
 		return ErrClosed
@@ -130,7 +130,7 @@ func (m *Memory) usable(ctx context.Context) error {
 
 // expect returns an error unless key has the expected revision. The caller holds the lock.
 func (m *Memory) expect(ctx context.Context, key string, expected uint64) error {
-	if err := m.usable(ctx); err != nil {
+	if err := m.checkUsable(ctx); err != nil {
 		return err
 	}
 	if found := m.entries[key].Revision; found != expected {

@@ -30,8 +30,10 @@ const (
 	bucketSettingsFormat = 7
 )
 
-// supported reports whether a store's format is known. The later ones only add to the first.
-func supported(format uint64) bool { return format >= SchemaVersion && format <= bucketSettingsFormat }
+// isSupported reports whether a store's format is known. The later ones only add to the first.
+func isSupported(format uint64) bool {
+	return format >= SchemaVersion && format <= bucketSettingsFormat
+}
 
 // RequireAutoFailover prevents programs that don't support automatic failover from opening the store.
 func (b *Buckets) RequireAutoFailover(ctx context.Context) error {
@@ -76,7 +78,7 @@ func checkSchema(ctx context.Context, s Store) error {
 			return checkSchema(ctx, s) // another manager wrote the schema first
 		}
 		return err
-	case !supported(found.value):
+	case !isSupported(found.value):
 		return &SchemaError{Key: schemaKey, Found: int(min(found.value, 1<<30))}
 	}
 	return nil

@@ -15,7 +15,7 @@ func (p *plan) placeActives() {
 		places[node] = f.connect(anywhere, node, vbuckets, 0)
 	}
 	offers, activeNodes := make([][]offer, vbuckets), p.activeNodes()
-	order := p.shuffled()
+	order := p.randomOrder()
 	for _, vb := range order {
 		f.connect(source, nodes+vb, 1, 0)
 		f.connect(nodes+vb, anywhere, 1, p.costOfActive(vb, nobody))
@@ -39,7 +39,7 @@ func (p *plan) placeActives() {
 	// The flow only says how many vbuckets reach each node through the hub, so those vbuckets are assigned in order.
 	var free []int
 	for node, arc := range places {
-		for range f.used(arc) {
+		for range f.flowOn(arc) {
 			free = append(free, node)
 		}
 	}
@@ -47,7 +47,7 @@ func (p *plan) placeActives() {
 	for _, vb := range order {
 		p.active[vb] = nobody
 		for _, offer := range offers[vb] {
-			if f.used(offer.arc) > 0 {
+			if f.flowOn(offer.arc) > 0 {
 				p.active[vb] = offer.node
 			}
 		}
@@ -103,7 +103,7 @@ const nobody = -1
 // costOfActive is the cost of making a node active. A missing copy has to be built anyway, and is best built where the
 // active will be; otherwise the node that has a copy would have to take part too.
 func (p *plan) costOfActive(vb, node int) int64 {
-	cost := seatToBuild * int64(p.builtFor(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
+	cost := seatToBuild * int64(p.copiesToBuild(vb, node)-max(0, p.replicas+1-len(p.held[vb])))
 	if node != p.was[vb] || node == nobody {
 		cost += p.handover
 	}
@@ -122,9 +122,9 @@ func (p *plan) costOfActive(vb, node int) int64 {
 	return cost
 }
 
-// builtFor is the number of copies to build if a node becomes active: its own, and those of replicas that are missing
+// copiesToBuild is the number of copies to build if a node becomes active: its own, and those of replicas that are missing
 // or cannot stay because they are not on its replica nodes, as far as those are known.
-func (p *plan) builtFor(vb, node int) int {
+func (p *plan) copiesToBuild(vb, node int) int {
 	built, stay := 1, 0
 	for _, held := range p.held[vb] {
 		switch {

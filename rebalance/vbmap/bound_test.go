@@ -117,12 +117,12 @@ func (b *bound) chain(order []int) []int {
 }
 
 // randomCluster is a cluster whose nodes or groups have changed, or whose map is in disorder.
-func randomCluster(dice *rand.Rand) (p Params, what string) {
-	n := 2 + dice.IntN(9)
-	p = Params{VBuckets: []int{32, 64, 100, 128, 256}[dice.IntN(5)], Replicas: dice.IntN(3), Nodes: named(0, n+1), Seed: dice.Uint64()}
-	groups := 1 + dice.IntN(4)
+func randomCluster(rng *rand.Rand) (p Params, what string) {
+	n := 2 + rng.IntN(9)
+	p = Params{VBuckets: []int{32, 64, 100, 128, 256}[rng.IntN(5)], Replicas: rng.IntN(3), Nodes: named(0, n+1), Seed: rng.Uint64()}
+	groups := 1 + rng.IntN(4)
 	for i := range p.Nodes {
-		p.Nodes[i].Group = fmt.Sprint("group ", dice.IntN(groups))
+		p.Nodes[i].Group = fmt.Sprint("group ", rng.IntN(groups))
 	}
 	before := p
 	before.Nodes = p.Nodes[:n]
@@ -132,7 +132,7 @@ func randomCluster(dice *rand.Rand) (p Params, what string) {
 	}
 	p.Current = current
 	changes := []string{"joins", "leaves", "takes a place", "changes its group", "is failed over", "mess"}
-	change := dice.IntN(len(changes))
+	change := rng.IntN(len(changes))
 	switch change {
 	case 1:
 		p.Nodes = p.Nodes[1:n]
@@ -146,8 +146,8 @@ func randomCluster(dice *rand.Rand) (p Params, what string) {
 	case 5:
 		p.Nodes = p.Nodes[:n]
 		for vb := range p.Current {
-			if dice.IntN(3) == 0 {
-				for i, node := range dice.Perm(n)[:len(current[vb].Members())] {
+			if rng.IntN(3) == 0 {
+				for i, node := range rng.Perm(n)[:len(current[vb].Members())] {
 					p.Current[vb][i] = p.Nodes[node].Name
 				}
 			}
@@ -182,12 +182,12 @@ func TestMapCostIsNearTheLowerBound(t *testing.T) {
 func TestTheLowerBoundIsNearTheOptimum(t *testing.T) {
 	best, least := 0, 0
 	for seed := range uint64(60) {
-		dice := rand.New(rand.NewPCG(seed, 2))
-		n := 2 + dice.IntN(2)
-		p := Params{VBuckets: 4 + dice.IntN(2), Replicas: dice.IntN(2), Nodes: named(0, n), Seed: seed}
-		chains := everyChain(namesOf(named(dice.IntN(2), n)), p.Replicas+1)
+		rng := rand.New(rand.NewPCG(seed, 2))
+		n := 2 + rng.IntN(2)
+		p := Params{VBuckets: 4 + rng.IntN(2), Replicas: rng.IntN(2), Nodes: named(0, n), Seed: seed}
+		chains := everyChain(namesOf(named(rng.IntN(2), n)), p.Replicas+1)
 		for range p.VBuckets {
-			p.Current = append(p.Current, chains[dice.IntN(len(chains))])
+			p.Current = append(p.Current, chains[rng.IntN(len(chains))])
 		}
 		cost, bound := cheapest(p).NewCopies, leastCopies(p, generate(t, p))
 		require.LessOrEqual(t, bound, cost)

@@ -101,15 +101,15 @@ func TestMapCostMatchesExhaustiveSearch(t *testing.T) {
 		{2, 1, 5}, {3, 0, 5}, {3, 1, 3}, {3, 1, 4}, {3, 1, 5}, {3, 2, 4}, {4, 1, 4}, {4, 1, 5}, {4, 2, 3},
 	} {
 		for seed := range uint64(40) {
-			dice := rand.New(rand.NewPCG(seed, 0))
-			before := namesOf(named(dice.IntN(2), size.nodes+dice.IntN(2)))
+			rng := rand.New(rand.NewPCG(seed, 0))
+			before := namesOf(named(rng.IntN(2), size.nodes+rng.IntN(2)))
 			chains := everyChain(before, min(len(before), size.replicas+1))
 			p := Params{
 				VBuckets: size.vbuckets, Replicas: size.replicas, Nodes: named(0, size.nodes), Seed: seed,
 				Current: make(Map, size.vbuckets),
 			}
 			for vb := range p.Current {
-				p.Current[vb] = chains[dice.IntN(len(chains))]
+				p.Current[vb] = chains[rng.IntN(len(chains))]
 			}
 			m := generate(t, p)
 			best, cost := cheapest(p), Moving(p.Current, m)

@@ -32,23 +32,23 @@ func newExchanges(p *plan) exchanges {
 	return e
 }
 
-// allowed reports whether from can swap its copy of vb for another node's copy of other, without worse separation of
+// isAllowed reports whether from can swap its copy of vb for another node's copy of other, without worse separation of
 // groups or new replica nodes.
-func (e *exchanges) allowed(vb, other, from, to, role int) bool {
+func (e *exchanges) isAllowed(vb, other, from, to, role int) bool {
 	if e.groups == 1 && e.pairs == nil {
 		return true
 	}
 	before := e.sameGroup(vb) + e.sameGroup(other)
 	e.replaceCopy(vb, from, to, role)
 	e.replaceCopy(other, to, from, role)
-	allowed := e.sameGroup(vb)+e.sameGroup(other) <= before && e.paired(vb) && e.paired(other)
+	allowed := e.sameGroup(vb)+e.sameGroup(other) <= before && e.isPaired(vb) && e.isPaired(other)
 	e.replaceCopy(vb, to, from, role)
 	e.replaceCopy(other, from, to, role)
 	return allowed
 }
 
-// paired reports whether all replicas of a vbucket are on nodes that the node of its active may replicate to.
-func (e *exchanges) paired(vb int) bool {
+// isPaired reports whether all replicas of a vbucket are on nodes that the node of its active may replicate to.
+func (e *exchanges) isPaired(vb int) bool {
 	return e.pairs == nil || !slices.ContainsFunc(e.replica[vb], func(node int) bool { return !e.pairs[e.active[vb]][node] })
 }
 

@@ -19,7 +19,7 @@ type flow struct {
 	level     []int32
 	current   []int32
 	queue     []int32
-	heap      []reached
+	heap      []reachedVertex
 }
 
 // edge is an edge as it was added.
@@ -40,17 +40,17 @@ func newFlow(vertices, edges int) *flow {
 	return &flow{vertices: vertices, edges: make([]edge, 0, edges)}
 }
 
-// connect adds an edge between two different vertices and returns its number, for [flow.used].
+// connect adds an edge between two different vertices and returns its number, for [flow.flowOn].
 func (f *flow) connect(from, to, room int, cost int64) int {
 	f.edges = append(f.edges, edge{int32(from), int32(to), int32(room), cost})
 	return len(f.edges) - 1
 }
 
-// used is the number of units on an edge.
-func (f *flow) used(number int) int { return int(f.arcs[f.arcs[f.place[number]].back].room) }
+// flowOn is the number of units on an edge.
+func (f *flow) flowOn(number int) int { return int(f.arcs[f.arcs[f.place[number]].back].room) }
 
-// left is the number of units that an edge could still carry.
-func (f *flow) left(number int) int { return int(f.arcs[f.place[number]].room) }
+// residual is the number of units that an edge could still carry.
+func (f *flow) residual(number int) int { return int(f.arcs[f.place[number]].room) }
 
 // run sends as much as possible from source to sink at the lowest cost, and returns the amount. Call it once, after
 // connecting everything.
@@ -84,12 +84,12 @@ func (f *flow) prepare() {
 	f.arcs = make([]arc, 2*len(f.edges))
 	f.place = make([]int32, len(f.edges))
 	for number, e := range f.edges {
-		there, back := next[e.from], next[e.to]
+		present, back := next[e.from], next[e.to]
 		next[e.from]++
 		next[e.to]++
-		f.arcs[there] = arc{to: e.to, room: e.room, back: back, cost: e.cost}
-		f.arcs[back] = arc{to: e.from, back: there, cost: -e.cost}
-		f.place[number] = there
+		f.arcs[present] = arc{to: e.to, room: e.room, back: back, cost: e.cost}
+		f.arcs[back] = arc{to: e.from, back: present, cost: -e.cost}
+		f.place[number] = present
 	}
 	f.potential = make([]int64, f.vertices)
 	f.distance = make([]int64, f.vertices)
@@ -97,8 +97,8 @@ func (f *flow) prepare() {
 	f.current = make([]int32, f.vertices)
 }
 
-// reduced is the cost of an arc beyond the cheapest known path to its end.
-func (f *flow) reduced(from int32, a *arc) int64 {
+// reducedCost is the cost of an arc beyond the cheapest known path to its end.
+func (f *flow) reducedCost(from int32, a *arc) int64 {
 	return a.cost + f.potential[from] - f.potential[a.to]
 }
 
@@ -109,7 +109,7 @@ func (f *flow) cheapest(source, sink int32) bool {
 		f.distance[v] = unreached
 	}
 	f.distance[source] = 0
-	f.heap = append(f.heap[:0], reached{vertex: source})
+	f.heap = append(f.heap[:0], reachedVertex{vertex: source})
 	for len(f.heap) > 0 {
 		here := f.pop()
 		if here.distance > f.distance[here.vertex] {
@@ -123,9 +123,9 @@ func (f *flow) cheapest(source, sink int32) bool {
 			if a.room == 0 {
 				continue
 			}
-			if d := here.distance + f.reduced(here.vertex, a); d < f.distance[a.to] && d < f.distance[sink] {
+			if d := here.distance + f.reducedCost(here.vertex, a); d < f.distance[a.to] && d < f.distance[sink] {
 				f.distance[a.to] = d
-				f.add(reached{distance: d, vertex: a.to})
+				f.add(reachedVertex{distance: d, vertex: a.to})
 			}
 		}
 	}
@@ -151,7 +151,7 @@ func (f *flow) layer(source, sink int32) bool {
 		v := f.queue[i]
 		for n := f.begin[v]; n < f.begin[v+1]; n++ {
 			a := &f.arcs[n]
-			if a.room > 0 && f.level[a.to] < 0 && f.reduced(v, a) == 0 {
+			if a.room > 0 && f.level[a.to] < 0 && f.reducedCost(v, a) == 0 {
 				f.level[a.to] = f.level[v] + 1
 				if a.to == sink {
 					return true
@@ -172,7 +172,7 @@ func (f *flow) push(v, sink, most int32) int32 {
 	sent := int32(0)
 	for ; f.current[v] < f.begin[v+1]; f.current[v]++ {
 		a := &f.arcs[f.current[v]]
-		if a.room == 0 || f.level[a.to] != f.level[v]+1 || f.reduced(v, a) != 0 {
+		if a.room == 0 || f.level[a.to] != f.level[v]+1 || f.reducedCost(v, a) != 0 {
 			continue
 		}
 		passed := f.push(a.to, sink, min(most-sent, a.room))
@@ -185,14 +185,14 @@ func (f *flow) push(v, sink, most int32) int32 {
 	return sent
 }
 
-// reached is a vertex to which a path was found.
-type reached struct {
+// reachedVertex is a vertex to which a path was found.
+type reachedVertex struct {
 	distance int64
 	vertex   int32
 }
 
 // add and pop maintain the heap, nearest vertex first.
-func (f *flow) add(r reached) {
+func (f *flow) add(r reachedVertex) {
 	f.heap = append(f.heap, r)
 	i := len(f.heap) - 1
 	for i > 0 {
@@ -206,7 +206,7 @@ func (f *flow) add(r reached) {
 	f.heap[i] = r
 }
 
-func (f *flow) pop() reached {
+func (f *flow) pop() reachedVertex {
 	top := f.heap[0]
 	last := f.heap[len(f.heap)-1]
 	f.heap = f.heap[:len(f.heap)-1]

@@ -67,9 +67,9 @@ func TestFlowIsAMinimumCostMaximumFlow(t *testing.T) {
 		balance := make([]int, vertices)
 		var spent int64
 		for number, e := range f.edges {
-			used := f.used(number)
+			used := f.flowOn(number)
 			require.GreaterOrEqual(t, used, 0)
-			require.Equal(t, int(e.room), used+f.left(number))
+			require.Equal(t, int(e.room), used+f.residual(number))
 			balance[e.from] -= used
 			balance[e.to] += used
 			spent += int64(used) * e.cost

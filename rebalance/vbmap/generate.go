@@ -88,7 +88,7 @@ func Generate(p Params) (Map, error) {
 		without.Sizes = nil
 		blind := without.best()
 		blind.params.Sizes = p.Sizes
-		if a, b := blind.seen(), best.seen(); slices.Compare(a[:], b[:]) < 0 {
+		if a, b := blind.visibleGrade(), best.visibleGrade(); slices.Compare(a[:], b[:]) < 0 {
 			best = blind
 		}
 	}
@@ -103,7 +103,7 @@ func (p Params) best() *plan {
 		if !leave(candidate) {
 			continue
 		}
-		if candidate.perfect() {
+		if candidate.isPerfect() {
 			return candidate
 		}
 		if best == nil || candidate.betterThan(best) {

@@ -10,7 +10,7 @@ const (
 	gradeGroups = iota // replicas that share a group although it could be avoided
 	gradeEven          // deviation of nodes from their shares of replicas
 	gradeCost          // copies to build and actives to change
-	gradeWhole         // copies to build from nothing
+	gradeWhole         // copies to build from scratch
 	gradeSizes         // deviation of nodes from their shares of data
 )
 
@@ -37,12 +37,12 @@ func (p *plan) grade() grade {
 	if p.handover != seatHandover {
 		weighed = cost.NewCopies*copyInGroups + cost.ActiveChanges*handoverInGroups
 	}
-	return grade{sameGroup, p.uneven(), weighed, whole, p.unevenSizes()}
+	return grade{sameGroup, p.imbalance(), weighed, whole, p.unevenSizes()}
 }
 
-// seen is the grade as a user sees it in the counts: the balance is the largest difference between two nodes of a group, relative to
+// visibleGrade is the grade as a user sees it in the counts: the balance is the largest difference between two nodes of a group, relative to
 // their shares, and 1 counts as even. That allows comparing plans that give the remainder to different nodes.
-func (p *plan) seen() grade {
+func (p *plan) visibleGrade() grade {
 	g := p.grade()
 	beyond := make([]int, len(p.nodes))
 	for node := range beyond {
@@ -105,8 +105,8 @@ func (p *plan) excess(node, load int) int {
 	return max(load-most, p.share[node]-load, 0)
 }
 
-// uneven is the sum of the squared deviations from the nodes' shares.
-func (p *plan) uneven() int {
+// imbalance is the sum of the squared deviations from the nodes' shares.
+func (p *plan) imbalance() int {
 	sum := 0
 	for node, load := range p.loads() {
 		excess := p.excess(node, load)
@@ -119,7 +119,7 @@ func (p *plan) uneven() int {
 // having equal numbers of replicas, small deviations are accepted too.
 func (p *plan) evenEnough() bool {
 	if slices.Min(p.share) == slices.Max(p.share) {
-		return p.uneven() == 0
+		return p.imbalance() == 0
 	}
 	for node, load := range p.loads() {
 		if p.excess(node, load) > 1+p.share[node]/evenTolerance {
@@ -132,8 +132,8 @@ func (p *plan) evenEnough() bool {
 // A map is kept if no node deviates from its share of replicas by more than 1/evenTolerance of that share.
 const evenTolerance = 16
 
-// perfect reports whether the plan is optimal, apart from the cost of reaching it.
-func (p *plan) perfect() bool {
+// isPerfect reports whether the plan is optimal, apart from the cost of reaching it.
+func (p *plan) isPerfect() bool {
 	grade := p.grade()
 	return grade[gradeGroups] == 0 && (grade[gradeEven] == 0 || p.kept && p.evenEnough())
 }
@@ -156,11 +156,11 @@ func (p *plan) noDearerThan(other *plan) bool {
 		return false
 	}
 	mine, theirs := p.cost(), other.cost()
-	return mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.roundedUp()
+	return mine.NewCopies <= theirs.NewCopies && mine.ActiveChanges <= theirs.ActiveChanges+p.countRoundedUp()
 }
 
-// roundedUp is the number of nodes that get new actives and have one more than their share rounded down.
-func (p *plan) roundedUp() int {
+// countRoundedUp is the number of nodes that get new actives and have one more than their share rounded down.
+func (p *plan) countRoundedUp() int {
 	now, then := make([]int, len(p.nodes)), make([]int, len(p.nodes))
 	for vb, active := range p.active {
 		then[active]++

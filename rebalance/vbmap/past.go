@@ -196,7 +196,7 @@ func (p *plan) assign(past Map, gone []string, added []int) []int {
 	chosen := make([]int, n)
 	for i, row := range arcs {
 		for k, arc := range row {
-			if f.used(arc) > 0 {
+			if f.flowOn(arc) > 0 {
 				chosen[i] = added[k]
 			}
 		}

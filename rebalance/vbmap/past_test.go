@@ -168,7 +168,7 @@ func TestPastMapsThatDoNotFitAreNotUsed(t *testing.T) {
 	}
 }
 
-// Given the choice, a copy is built from an old one rather than from nothing.
+// Given the choice, a copy is built from an old one rather than from scratch.
 func TestALeftoverCopyLowersTheCostOfAMove(t *testing.T) {
 	p := Params{VBuckets: 4, Replicas: 0, Nodes: named(0, 2), Current: Map{{"n00"}, {"n00"}, {"n00"}, {"n00"}}}
 	for vb := range p.Current {

@@ -10,7 +10,7 @@ import (
 // three steps: the actives, the replica nodes of each active node, the replicas.
 type plan struct {
 	params Params
-	dice   *rand.Rand
+	rng    *rand.Rand
 	// nodes is indexed by number.
 	nodes   []Node
 	numbers map[string]int
@@ -43,12 +43,12 @@ type plan struct {
 	kept bool
 }
 
-func newPlan(p Params, dice *rand.Rand) *plan {
+func newPlan(p Params, rng *rand.Rand) *plan {
 	plan := &plan{
-		params: p, dice: dice, nodes: slices.Clone(p.Nodes), replicas: min(p.Replicas, len(p.Nodes)-1),
+		params: p, rng: rng, nodes: slices.Clone(p.Nodes), replicas: min(p.Replicas, len(p.Nodes)-1),
 	}
 	slices.SortFunc(plan.nodes, func(a, b Node) int { return cmp.Compare(a.Name, b.Name) })
-	dice.Shuffle(len(plan.nodes), func(i, k int) { plan.nodes[i], plan.nodes[k] = plan.nodes[k], plan.nodes[i] })
+	rng.Shuffle(len(plan.nodes), func(i, k int) { plan.nodes[i], plan.nodes[k] = plan.nodes[k], plan.nodes[i] })
 	numbers := make(map[string]int, len(plan.nodes))
 	groups := map[string]int{}
 	for i, node := range plan.nodes {
@@ -110,8 +110,8 @@ func (p *plan) weights() (of []int, sum int) {
 	return of, sum
 }
 
-// shuffled returns the vbuckets in random order.
-func (p *plan) shuffled() []int { return p.dice.Perm(p.params.VBuckets) }
+// randomOrder returns the vbuckets in random order.
+func (p *plan) randomOrder() []int { return p.rng.Perm(p.params.VBuckets) }
 
 // byActive has, by node, the vbuckets for which it is active.
 func (p *plan) byActive() [][]int {

@@ -43,14 +43,14 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 	for activeNode, replicaNodes := range p.replicaNodes {
 		all := len(byActive[activeNode])
 		f.connect(source, nodes+activeNode, p.replicas*all, 0)
-		doors := make(map[int]int, p.groups)
+		gateways := make(map[int]int, p.groups)
 		for _, replicaNode := range replicaNodes {
-			door, ok := doors[p.group[replicaNode]]
+			gateway, ok := gateways[p.group[replicaNode]]
 			if !ok {
-				door = vertices
+				gateway = vertices
 				vertices++
-				doors[p.group[replicaNode]] = door
-				p.openDoor(f, nodes+activeNode, door, all, p.group[replicaNode] == p.group[activeNode])
+				gateways[p.group[replicaNode]] = gateway
+				p.addGateway(f, nodes+activeNode, gateway, all, p.group[replicaNode] == p.group[activeNode])
 			}
 			// In order of cost: its current replicas, its old copies, its even share, and then any others.
 			room, even := all, (p.replicas*all+len(replicaNodes)-1)/len(replicaNodes)
@@ -65,7 +65,7 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 				{all, replicaToBuild + replicaWhole + replicaUneven},
 			} {
 				n := max(0, min(room, part.most))
-				f.connect(door, replicaNode, n, part.cost)
+				f.connect(gateway, replicaNode, n, part.cost)
 				room -= n
 			}
 		}
@@ -74,22 +74,22 @@ func (p *plan) quotas(byActive [][]int) [][]int {
 	quotas := make([][]int, nodes)
 	for activeNode, first := range arcs {
 		for _, arc := range first {
-			quotas[activeNode] = append(quotas[activeNode], f.used(arc)+f.used(arc+1)+f.used(arc+2)+f.used(arc+3))
+			quotas[activeNode] = append(quotas[activeNode], f.flowOn(arc)+f.flowOn(arc+1)+f.flowOn(arc+2)+f.flowOn(arc+3))
 		}
 	}
 	return quotas
 }
 
-// openDoor adds the vertex through which replicas enter a group: one replica of each vbucket costs nothing, unless the active is in the group.
-func (p *plan) openDoor(f *flow, from, door, vbuckets int, home bool) {
+// addGateway adds the vertex through which replicas enter a group: one replica of each vbucket costs nothing, unless the active is in the group.
+func (p *plan) addGateway(f *flow, from, gateway, vbuckets int, home bool) {
 	switch {
 	case p.groups == 1:
-		f.connect(from, door, p.replicas*vbuckets, 0)
+		f.connect(from, gateway, p.replicas*vbuckets, 0)
 	case home:
-		f.connect(from, door, p.replicas*vbuckets, 2*replicaSameGroup)
+		f.connect(from, gateway, p.replicas*vbuckets, 2*replicaSameGroup)
 	default:
-		f.connect(from, door, vbuckets, 0)
-		f.connect(from, door, p.replicas*vbuckets, replicaSameGroup)
+		f.connect(from, gateway, vbuckets, 0)
+		f.connect(from, gateway, p.replicas*vbuckets, replicaSameGroup)
 	}
 }
 
@@ -107,20 +107,20 @@ func (p *plan) distribute(activeNode int, vbuckets, quotas []int) {
 		here := vertices
 		vertices++
 		f.connect(source, here, p.replicas, 0)
-		doors := make(map[int]int, p.groups)
+		gateways := make(map[int]int, p.groups)
 		first[k] = make([]int, len(replicaNodes))
 		for n := range replicaNodes {
 			i := (n + k) % len(replicaNodes) // equally good replica nodes take turns
 			replicaNode := replicaNodes[i]
-			door, ok := here, p.groups == 1
+			gateway, ok := here, p.groups == 1
 			if !ok {
-				door, ok = doors[p.group[replicaNode]]
+				gateway, ok = gateways[p.group[replicaNode]]
 			}
 			if !ok {
-				door = vertices
+				gateway = vertices
 				vertices++
-				doors[p.group[replicaNode]] = door
-				p.openDoor(f, here, door, 1, p.group[replicaNode] == p.group[activeNode])
+				gateways[p.group[replicaNode]] = gateway
+				p.addGateway(f, here, gateway, 1, p.group[replicaNode] == p.group[activeNode])
 			}
 			cost := int64(0)
 			switch {
@@ -130,13 +130,13 @@ func (p *plan) distribute(activeNode int, vbuckets, quotas []int) {
 			default:
 				cost = replicaToBuild + replicaWhole
 			}
-			first[k][i] = f.connect(door, i, 1, cost)
+			first[k][i] = f.connect(gateway, i, 1, cost)
 		}
 	}
 	f.run(source, sink)
 	for k, vb := range vbuckets {
 		for i, arc := range first[k] {
-			if f.used(arc) > 0 {
+			if f.flowOn(arc) > 0 {
 				p.replica[vb] = append(p.replica[vb], replicaNodes[i])
 			}
 		}

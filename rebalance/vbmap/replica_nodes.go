@@ -140,7 +140,7 @@ func (r *relation) groupsMissing(activeNode, next int) int {
 
 // admit lets nodes below their share, such as new ones, replace replica nodes that are above theirs.
 func (r *relation) admit() {
-	for _, node := range r.dice.Perm(len(r.nodes)) {
+	for _, node := range r.rng.Perm(len(r.nodes)) {
 		for r.surplus[node] < 0 && r.makeRoom(node) {
 		}
 	}
@@ -196,9 +196,9 @@ func (r *relation) closer(activeNode, node int) bool {
 // fill gives every node as many replica nodes as allowed: from other groups first, then those with the fewest active
 // nodes.
 func (r *relation) fill() {
-	rank := r.dice.Perm(len(r.nodes))
+	rank := r.rng.Perm(len(r.nodes))
 	for range r.limit {
-		for _, activeNode := range r.dice.Perm(len(r.nodes)) {
+		for _, activeNode := range r.rng.Perm(len(r.nodes)) {
 			if len(r.replicaNodes[activeNode]) >= r.limit {
 				continue
 			}

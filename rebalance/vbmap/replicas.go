@@ -32,13 +32,13 @@ func (p *plan) placeReplicas() {
 		return
 	}
 	n := newReplicaNet(p)
-	for _, vb := range p.shuffled() {
+	for _, vb := range p.randomOrder() {
 		n.offer(vb)
 	}
 	n.f.run(n.source, n.sink)
 	for vb, offers := range n.offers {
 		for _, offer := range offers {
-			if n.f.used(offer.arc) > 0 {
+			if n.f.flowOn(offer.arc) > 0 {
 				p.replica[vb] = append(p.replica[vb], offer.node)
 			}
 		}
@@ -134,8 +134,8 @@ func (n *replicaNet) offer(vb int) {
 	n.f.connect(n.source, here, n.replicas, 0)
 	through := func(int) int { return here }
 	if n.groups > 1 {
-		doors := make(map[int]int, n.groups)
-		through = func(node int) int { return n.door(here, doors, n.group[node], n.group[activeNode]) }
+		gateways := make(map[int]int, n.groups)
+		through = func(node int) int { return n.gateway(here, gateways, n.group[node], n.group[activeNode]) }
 	}
 	for i, replicaNode := range n.replicaNodes[activeNode] {
 		if !slices.Contains(n.held[vb], replicaNode) {
@@ -153,20 +153,20 @@ func (n *replicaNet) offer(vb int) {
 	}
 }
 
-// door is the vertex between a vbucket and the nodes of a group: the first replica there is free, unless the active is
+// gateway is the vertex between a vbucket and the nodes of a group: the first replica there is free, unless the active is
 // in the group.
-func (n *replicaNet) door(here int, doors map[int]int, group, home int) int {
-	door, ok := doors[group]
+func (n *replicaNet) gateway(here int, gateways map[int]int, group, home int) int {
+	gateway, ok := gateways[group]
 	if ok {
-		return door
+		return gateway
 	}
-	door = n.vertex()
-	doors[group] = door
+	gateway = n.vertex()
+	gateways[group] = gateway
 	if group == home {
-		n.f.connect(here, door, n.replicas, 2*replicaSameGroup)
-		return door
+		n.f.connect(here, gateway, n.replicas, 2*replicaSameGroup)
+		return gateway
 	}
-	n.f.connect(here, door, 1, 0)
-	n.f.connect(here, door, n.replicas, replicaSameGroup)
-	return door
+	n.f.connect(here, gateway, 1, 0)
+	n.f.connect(here, gateway, n.replicas, replicaSameGroup)
+	return gateway
 }

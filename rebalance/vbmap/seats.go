@@ -117,17 +117,17 @@ func (s *seats) offer(r *row, vb, from, group, most int, cost func(node int) int
 	r.offers[vb] = append(r.offers[vb], offer{s.f.connect(from, r.hub+group, 1, cost(nobody)), -1 - group})
 }
 
-// chosen returns, by vbucket, the nodes that get the copies of a row. Places taken through a hub are assigned to the
+// chosenNodes returns, by vbucket, the nodes that get the copies of a row. Places taken through a hub are assigned to the
 // vbuckets in the given order, so that neighbours get different nodes.
-func (s *seats) chosen(r *row, order []int) [][]int {
+func (s *seats) chosenNodes(r *row, order []int) [][]int {
 	free := make([][]int, s.groups)
 	for group := range free {
-		free[group] = s.interleaved(r, group)
+		free[group] = s.interleave(r, group)
 	}
 	members := make([][]int, s.params.VBuckets)
 	for _, vb := range order {
 		for _, offer := range r.offers[vb] {
-			if s.f.used(offer.arc) == 0 {
+			if s.f.flowOn(offer.arc) == 0 {
 				continue
 			}
 			node := offer.node
@@ -141,9 +141,9 @@ func (s *seats) chosen(r *row, order []int) [][]int {
 	return members
 }
 
-// interleaved lists the places on the nodes of a group that were taken through its hub, with those of the same node as
+// interleave lists the places on the nodes of a group that were taken through its hub, with those of the same node as
 // far apart as possible.
-func (s *seats) interleaved(r *row, group int) []int {
+func (s *seats) interleave(r *row, group int) []int {
 	type place struct {
 		at   float64
 		node int
@@ -153,7 +153,7 @@ func (s *seats) interleaved(r *row, group int) []int {
 		if other != group {
 			continue
 		}
-		n := s.f.used(r.entry[node])
+		n := s.f.flowOn(r.entry[node])
 		for i := range n {
 			places = append(places, place{(float64(i) + 0.5) / float64(n), node})
 		}

@@ -9,17 +9,17 @@ func (p *plan) settle() {
 	switch {
 	case p.replicas == 0:
 	case p.params.replicaNodes() < len(p.nodes)-1:
-		if p.again() && p.params.VBuckets*len(p.nodes) <= mostAtOnce {
-			p.again()
+		if p.replan() && p.params.VBuckets*len(p.nodes) <= mostAtOnce {
+			p.replan()
 		}
 	case p.groups == 1 || !p.settleApart():
 		p.reorient()
 	}
 }
 
-// again makes the plan a second time, now that the replica nodes are chosen and it is known which replicas can stay with which
+// replan makes the plan a second time, now that the replica nodes are chosen and it is known which replicas can stay with which
 // active. It returns false, and leaves the plan unchanged, if the result is no better.
-func (p *plan) again() bool {
+func (p *plan) replan() bool {
 	if p.params.Current == nil || p.params.VBuckets*(p.params.replicaNodes()+p.replicas) > mostAtOnce {
 		return false
 	}
@@ -35,7 +35,7 @@ func (p *plan) again() bool {
 // With groups, each vbucket's home group must be known: the server group of its active. Then no node can be chosen for both the
 // active and a replica, and one flow places all copies at the lowest cost.
 
-// settleApart places everything anew, but keeps each active in its group. Its starting plan is a valid solution, so the
+// settleApart places everything from scratch, but keeps each active in its group. Its starting plan is a valid solution, so the
 // result is never worse. It returns false if some replicas have to share the group of their active.
 func (p *plan) settleApart() bool {
 	if !p.roomApart() {
@@ -148,7 +148,7 @@ func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 	f.run(source, sink)
 	for i, vb := range wrong {
 		for group := range p.groups {
-			if f.used(first[i]+group) > 0 {
+			if f.flowOn(first[i]+group) > 0 {
 				homes[vb] = group
 			}
 		}
@@ -158,15 +158,15 @@ func (p *plan) homes(active, replica [][]int) (homes, wrong []int) {
 
 // costOfHome is the lowest cost of having a vbucket's active in a group, ignoring other vbuckets.
 func (p *plan) costOfHome(vb, home int) int64 {
-	there, others := 0, 0
+	present, others := 0, 0
 	for _, held := range p.held[vb] {
 		if p.group[held] == home {
-			there++
+			present++
 		} else {
 			others++
 		}
 	}
-	cost := copyInGroups * (max(0, 1-there) + max(0, p.replicas-others))
+	cost := copyInGroups * (max(0, 1-present) + max(0, p.replicas-others))
 	if p.was[vb] == nobody || p.group[p.was[vb]] != home {
 		cost += handoverInGroups
 	}
@@ -183,7 +183,7 @@ func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 	s := newSeats(p, 2, vbuckets*perVBucket+7*len(p.nodes))
 	actives, replicas := s.row(), s.row()
 	s.demand(actives, replicas)
-	for _, vb := range p.shuffled() {
+	for _, vb := range p.randomOrder() {
 		if homes[vb] == nobody {
 			s.offerBoth(actives, replicas, vb)
 			continue
@@ -192,11 +192,11 @@ func (p *plan) seatApart(homes []int) (active, replica [][]int) {
 		s.offerReplicas(replicas, vb, homes[vb])
 	}
 	s.f.run(s.source, s.sink)
-	order := p.shuffled()
-	active = s.chosen(actives, order)
+	order := p.randomOrder()
+	active = s.chosenNodes(actives, order)
 	// New replicas of vbuckets with the same active go to different nodes.
 	slices.SortStableFunc(order, func(a, b int) int { return slices.Compare(active[a], active[b]) })
-	return active, s.chosen(replicas, order)
+	return active, s.chosenNodes(replicas, order)
 }
 
 // most is the maximum number of replicas of a vbucket in one group.
@@ -207,20 +207,20 @@ func (s *seats) offerBoth(actives, replicas *row, vb int) {
 	here := s.vertex(1)
 	s.f.connect(s.source, here, s.replicas+1, 0)
 	for group := range s.groups {
-		door, most := s.vertex(1), s.most(group)
-		s.f.connect(here, door, 1, 0)
+		gateway, most := s.vertex(1), s.most(group)
+		s.f.connect(here, gateway, 1, 0)
 		if most > 1 {
-			s.f.connect(here, door, most-1, seatSameGroup)
+			s.f.connect(here, gateway, most-1, seatSameGroup)
 		}
 		// A change of active has two halves: the old node stops being active, and another one starts. All costs are
 		// half a change higher, so that none is negative.
-		s.offer(actives, vb, door, group, 1, func(node int) int64 {
+		s.offer(actives, vb, gateway, group, 1, func(node int) int64 {
 			if node == s.was[vb] && node != nobody {
 				return 0
 			}
 			return s.costOfCopy(vb, node) + s.handover
 		})
-		s.offer(replicas, vb, door, group, most, func(node int) int64 { return s.costOfCopy(vb, node) + s.handover/2 })
+		s.offer(replicas, vb, gateway, group, most, func(node int) int64 { return s.costOfCopy(vb, node) + s.handover/2 })
 	}
 }
 
@@ -252,24 +252,24 @@ func (s *seats) offerReplicas(r *row, vb, home int) {
 		}
 		most := s.most(group)
 		if most == 1 {
-			s.offer(r, vb, s.door(vb, here, group), group, 1, cost)
+			s.offer(r, vb, s.gateway(vb, here, group), group, 1, cost)
 			continue
 		}
-		door := s.vertex(1)
-		s.f.connect(here, door, 1, 0)
-		s.f.connect(here, door, most-1, seatSameGroup)
-		s.offer(r, vb, door, group, most, cost)
+		gateway := s.vertex(1)
+		s.f.connect(here, gateway, 1, 0)
+		s.f.connect(here, gateway, most-1, seatSameGroup)
+		s.offer(r, vb, gateway, group, most, cost)
 	}
 }
 
-// door is a vertex that lets one copy of a vbucket through, if there are several paths into a group.
-func (s *seats) door(vb, from, group int) int {
+// gateway is a vertex that lets one copy of a vbucket through, if there are several paths into a group.
+func (s *seats) gateway(vb, from, group int) int {
 	for _, some := range [2][]int{s.held[vb], s.left[vb]} {
 		for _, node := range some {
 			if s.group[node] == group {
-				door := s.vertex(1)
-				s.f.connect(from, door, 1, 0)
-				return door
+				gateway := s.vertex(1)
+				s.f.connect(from, gateway, 1, 0)
+				return gateway
 			}
 		}
 	}

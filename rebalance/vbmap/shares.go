@@ -23,13 +23,13 @@ func (p *plan) setShares() {
 	loads := g.loads(p.replicas)
 	for node, weight := range weights {
 		share := loads[p.group[node]] * float64(weight)
-		p.share[node], p.exact[node] = down(share), down(share) == up(share)
+		p.share[node], p.exact[node] = roundDown(share), roundDown(share) == roundUp(share)
 	}
 }
 
-// down and up round, but ignore floating-point errors of whole numbers.
-func down(x float64) int { return int(math.Floor(x + 1e-6)) }
-func up(x float64) int   { return int(math.Ceil(x - 1e-6)) }
+// roundDown and up round, but ignore floating-point errors of whole numbers.
+func roundDown(x float64) int { return int(math.Floor(x + 1e-6)) }
+func roundUp(x float64) int   { return int(math.Ceil(x - 1e-6)) }
 
 // groupSums has totals over the nodes of each group.
 type groupSums struct {
@@ -59,14 +59,14 @@ const fewReplicas = 100
 func (p *plan) wholeActives(g groupSums) []int {
 	whole, most := p.nearestActives(g)
 	least, many, _ := extremes(g.loads(p.replicas), nil, nil)
-	limit := max(1, up(many-least))
+	limit := max(1, roundUp(many-least))
 	for group, n := range whole {
 		g.actives[group] = float64(n)
 	}
 	for range p.nodes {
 		loads := g.loads(p.replicas)
 		few, many, _ := extremes(loads, nil, nil)
-		if few >= fewReplicas || up(many)-down(few) <= limit {
+		if few >= fewReplicas || roundUp(many)-roundDown(few) <= limit {
 			break
 		}
 		// More actives in a group mean fewer replicas there, and more elsewhere.
@@ -138,7 +138,7 @@ func (g groupSums) loads(replicas int) []float64 {
 	if replicas < len(g.size) {
 		loads = g.apart(replicas)
 	} else {
-		loads = g.crowded(replicas)
+		loads = g.crowdedLoads(replicas)
 	}
 	for group := range loads {
 		loads[group] /= g.weight[group]
@@ -179,9 +179,9 @@ func (g groupSums) apart(replicas int) []float64 {
 	}
 }
 
-// crowded is the number of replicas in each group if there are fewer groups than copies, so two or three: each group has at least one
+// crowdedLoads is the number of replicas in each group if there are fewer groups than copies, so two or three: each group has at least one
 // copy of a vbucket, and the active's group gets no second one while the others have free nodes.
-func (g groupSums) crowded(replicas int) []float64 {
+func (g groupSums) crowdedLoads(replicas int) []float64 {
 	loads := make([]float64, len(g.size))
 	nodes := 0
 	for _, size := range g.size {

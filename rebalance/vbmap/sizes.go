@@ -112,7 +112,7 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 	gap := l.excess[from] - l.excess[to]
 	best, bestLeft := [3]int{-1}, gap
 	for role := range l.on[from] {
-		byCost := l.sorted(to, from, role)
+		byCost := l.candidatesByCost(to, from, role)
 		for _, cost := range slices.Sorted(maps.Keys(byCost)) {
 			theirs := byCost[cost]
 			for _, vb := range l.on[from][role] {
@@ -127,7 +127,7 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 				for _, other := range theirs[max(0, at-4):min(len(theirs), at+4)] {
 					l.work--
 					left := gap - 2*(l.params.Sizes[vb]-l.params.Sizes[other])
-					if left = max(left, -left); left < bestLeft && l.allowed(vb, other, from, to, role) {
+					if left = max(left, -left); left < bestLeft && l.isAllowed(vb, other, from, to, role) {
 						best, bestLeft = [3]int{vb, other, role}, left
 					}
 				}
@@ -141,8 +141,8 @@ func (l *sizeLeveller) exchange(from, to int) bool {
 	return true
 }
 
-// sorted returns the vbuckets of a node that another node can take, grouped by extra cost, ascending by size.
-func (l *sizeLeveller) sorted(node, taker, role int) map[int][]int {
+// candidatesByCost returns the vbuckets of a node that another node can take, grouped by extra cost, ascending by size.
+func (l *sizeLeveller) candidatesByCost(node, taker, role int) map[int][]int {
 	byCost := map[int][]int{}
 	for _, vb := range l.on[node][role] {
 		l.work--

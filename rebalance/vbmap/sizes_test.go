@@ -26,11 +26,11 @@ func heldBy(m Map, sizes []int64) map[string]int64 {
 
 // skewed returns sizes, one in ten of them large.
 func skewed(vbuckets int, seed uint64) []int64 {
-	dice := rand.New(rand.NewPCG(seed, 7))
+	rng := rand.New(rand.NewPCG(seed, 7))
 	sizes := make([]int64, vbuckets)
 	for vb := range sizes {
-		sizes[vb] = 1 + dice.Int64N(100)
-		if dice.IntN(10) == 0 {
+		sizes[vb] = 1 + rng.Int64N(100)
+		if rng.IntN(10) == 0 {
 			sizes[vb] *= 50
 		}
 	}

@@ -35,7 +35,7 @@ func (p *plan) spreadMoves() {
 		return
 	}
 	s := newSpreader(p)
-	order := p.shuffled()
+	order := p.randomOrder()
 	for better := true; better && s.work > 0; {
 		better = false
 		for _, vb := range order {
@@ -70,7 +70,7 @@ func newSpreader(p *plan) *spreader {
 		s.count(vb, 1)
 		for role := range 2 {
 			for _, node := range s.in(vb, role) {
-				if s.kept(vb, role, node) {
+				if s.hadRole(vb, role, node) {
 					s.on[node][role] = append(s.on[node][role], vb)
 				}
 			}
@@ -87,8 +87,8 @@ func (s *spreader) in(vb, role int) []int {
 	return s.replica[vb]
 }
 
-// kept reports whether a node already had a role, and so costs nothing in it.
-func (s *spreader) kept(vb, role, node int) bool {
+// hadRole reports whether a node already had a role, and so costs nothing in it.
+func (s *spreader) hadRole(vb, role, node int) bool {
 	if role == activeRole {
 		return s.was[vb] == node
 	}
@@ -141,11 +141,11 @@ func (s *spreader) pass(vb, role int) bool {
 		return false
 	}
 	for place, to := range s.in(vb, role) {
-		if s.kept(vb, role, to) {
+		if s.hadRole(vb, role, to) {
 			continue
 		}
 		for _, from := range s.held[vb] {
-			if !s.kept(vb, role, from) || slices.Contains(s.in(vb, role), from) || s.active[vb] == from || slices.Contains(s.replica[vb], from) {
+			if !s.hadRole(vb, role, from) || slices.Contains(s.in(vb, role), from) || s.active[vb] == from || slices.Contains(s.replica[vb], from) {
 				continue
 			}
 			if s.exchange(vb, place, role, from, to) {
@@ -168,7 +168,7 @@ func (s *spreader) exchange(vb, place, role, from, to int) bool {
 			continue
 		}
 		theirs := slices.Index(s.in(other, role), from)
-		if change := s.try(vb, place, other, theirs, role, from, to); change >= least || s.allowed(other, vb, from, to, role) {
+		if change := s.try(vb, place, other, theirs, role, from, to); change >= least || s.isAllowed(other, vb, from, to, role) {
 			s.tried[kind] = true
 			if change < least {
 				best, least = i, change

@@ -60,9 +60,9 @@ func TestMovesAreSpreadOverTheNodes(t *testing.T) {
 func TestRepairIsSpreadOverTheNodes(t *testing.T) {
 	p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, 8)}
 	p.Current = generate(t, p)
-	dice := rand.New(rand.NewPCG(1, 1))
+	rng := rand.New(rand.NewPCG(1, 1))
 	for vb := 0; vb < 256; vb += 3 {
-		order := dice.Perm(4)
+		order := rng.Perm(4)
 		p.Current[vb] = Chain{p.Nodes[order[0]].Name, p.Nodes[order[1]].Name}
 	}
 	most, least := busiest(p.Current, generate(t, p), p.Nodes)
@@ -76,9 +76,9 @@ func TestChangesGoToVBucketsThatRelieveBusyNodes(t *testing.T) {
 	for seed := range uint64(20) {
 		p := Params{VBuckets: 256, Replicas: 1, Nodes: named(0, 10), Seed: seed}
 		p.Current = generate(t, p)
-		dice := rand.New(rand.NewPCG(seed, 1))
+		rng := rand.New(rand.NewPCG(seed, 1))
 		for vb := 0; vb < 256; vb += 4 {
-			order := dice.Perm(6)
+			order := rng.Perm(6)
 			p.Current[vb] = Chain{p.Nodes[order[0]].Name, p.Nodes[order[1]].Name}
 		}
 		most, _ := busiest(p.Current, generate(t, p), p.Nodes)

@@ -53,7 +53,7 @@ func (p *plan) placeCopies() [][]int {
 		s.f.connect(r.node+node, s.sink, p.activeShare[node]+p.share[node], 0)
 		s.f.connect(r.node+node, s.sink, 2, seatTooMany) // one more active, one more replica
 	}
-	order := p.shuffled()
+	order := p.randomOrder()
 	for _, vb := range order {
 		here := s.vertex(1)
 		s.f.connect(s.source, here, copies, 0)
@@ -65,7 +65,7 @@ func (p *plan) placeCopies() [][]int {
 		})
 	}
 	s.f.run(s.source, s.sink)
-	return s.chosen(r, order)
+	return s.chosenNodes(r, order)
 }
 
 // placeCopiesApart is placeCopies with each copy in its own group. Which node can pass an active to which depends on
@@ -108,7 +108,7 @@ func (p *plan) chooseActives(members [][]int) bool {
 		f.connect(node, sink, most-least, seatTooMany)
 	}
 	arcs := make([][]int, vbuckets)
-	for _, vb := range p.shuffled() {
+	for _, vb := range p.randomOrder() {
 		f.connect(source, nodes+vb, 1, 0)
 		for _, node := range members[vb] {
 			arcs[vb] = append(arcs[vb], f.connect(nodes+vb, node, 1, p.costAmong(vb, node, members[vb])))
@@ -118,14 +118,14 @@ func (p *plan) chooseActives(members [][]int) bool {
 		return false
 	}
 	for _, must := range musts {
-		if f.left(must) > 0 {
+		if f.residual(must) > 0 {
 			return false
 		}
 	}
 	p.active = make([]int, vbuckets)
 	for vb := range arcs {
 		for i, arc := range arcs[vb] {
-			if f.used(arc) > 0 {
+			if f.flowOn(arc) > 0 {
 				p.active[vb] = members[vb][i]
 			}
 		}

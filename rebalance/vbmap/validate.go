@@ -26,7 +26,7 @@ var (
 	ErrUndefined = errors.New("the chain has an empty slot, although there are enough nodes to fill it")
 )
 
-// ChainError says what is wrong with the chain of a vbucket.
+// ChainError describes any problem with the chain of a vbucket.
 type ChainError struct {
 	VB    int
 	Chain Chain
@@ -66,7 +66,7 @@ func Validate(m Map, rules Rules) error {
 	if rules.VBuckets != 0 && len(m) != rules.VBuckets {
 		errs = append(errs, fmt.Errorf("%w: %d, not %d", ErrVBuckets, len(m), rules.VBuckets))
 	}
-	known := rules.known()
+	known := rules.nodeSet()
 	const reported = 16
 	for vb, chain := range m {
 		err := rules.check(vb, chain, known)
@@ -83,11 +83,11 @@ func Validate(m Map, rules Rules) error {
 
 // ValidateChain is [Validate] for the chain of one vbucket. Its error is a *[ChainError].
 func ValidateChain(vb int, chain Chain, rules Rules) error {
-	return rules.check(vb, chain, rules.known())
+	return rules.check(vb, chain, rules.nodeSet())
 }
 
-// known returns the nodes as a set; nil if all are accepted.
-func (r Rules) known() map[string]bool {
+// nodeSet returns the nodes as a set; nil if all are accepted.
+func (r Rules) nodeSet() map[string]bool {
 	if r.Nodes == nil {
 		return nil
 	}

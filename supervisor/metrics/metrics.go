@@ -90,8 +90,8 @@ func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	c.mu.Lock()
 	restarts, giveUps := maps.Clone(c.restarts), c.giveUps
 	c.mu.Unlock()
-	byKind := func(desc *prometheus.Desc, kind prometheus.ValueType, figures map[string]uint64) {
-		for name, n := range figures {
+	byKind := func(desc *prometheus.Desc, kind prometheus.ValueType, values map[string]uint64) {
+		for name, n := range values {
 			out <- prometheus.MustNewConstMetric(desc, kind, float64(n), strings.ToValidUTF8(name, "�"))
 		}
 	}

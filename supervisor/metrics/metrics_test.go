@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const patience = 20 * time.Second
+const testTimeout = 20 * time.Second
 
 // worker blocks in HandleCast for as long as it is told to.
 type worker struct{ actors.Base }
@@ -44,7 +44,7 @@ func start(t *testing.T, spec supervisor.Spec) world {
 	t.Helper()
 	w := world{system: actors.NewSystem(actors.Options{Logger: slog.New(slog.DiscardHandler)}), registry: prometheus.NewPedanticRegistry()}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		require.NoError(t, w.system.Close(ctx))
 	})
@@ -71,14 +71,14 @@ func (w world) kill(t *testing.T, name string, restarted bool) {
 	require.Eventually(t, func() bool {
 		pid := w.system.Whereis(name)
 		return !w.top.Alive() || pid != nil == restarted && pid != old
-	}, patience, time.Millisecond)
+	}, testTimeout, time.Millisecond)
 }
 
 func (w world) require(t *testing.T, want string, names ...string) {
 	t.Helper()
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		assert.NoError(c, testutil.GatherAndCompare(w.registry, strings.NewReader(want), names...))
-	}, patience, time.Millisecond)
+	}, testTimeout, time.Millisecond)
 }
 
 func TestRestartsAreCountedByKind(t *testing.T) {

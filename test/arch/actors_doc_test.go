@@ -97,8 +97,8 @@ type otpCase struct {
 	reason string
 }
 
-func (c otpCase) ported() bool  { return strings.ContainsAny(c.mark, "PA") }
-func (c otpCase) leftOut() bool { return strings.Contains(c.mark, "N") }
+func (c otpCase) isPorted() bool  { return strings.ContainsAny(c.mark, "PA") }
+func (c otpCase) isLeftOut() bool { return strings.Contains(c.mark, "N") }
 
 // otpCases reads the list of cases of a suite.
 func otpCases(t *testing.T, dir string) (cases []otpCase) {
@@ -133,10 +133,10 @@ func TestEveryCaseOfOTPHasATestOrAReason(t *testing.T) {
 	}
 	for dir := range tests {
 		for _, c := range otpCases(t, dir) {
-			if c.ported() {
+			if c.isPorted() {
 				assert.Truef(t, tests[dir][c.name], "%s: no TestOTP_%s", dir, c.name)
 			}
-			assert.Equalf(t, c.leftOut(), c.reason != "", "%s: %s is marked %s; its reason: %q", dir, c.name, c.mark, c.reason)
+			assert.Equalf(t, c.isLeftOut(), c.reason != "", "%s: %s is marked %s; its reason: %q", dir, c.name, c.mark, c.reason)
 			delete(tests[dir], c.name)
 		}
 		assert.Emptyf(t, tests[dir], "%s: tests named after cases that OTP does not have", dir)

@@ -115,18 +115,18 @@ func storiesOf(t *testing.T, kind string, rows []referenceRow) []story {
 // Every row of the reference has its story, or the list says why not; and where a row differs on purpose a story says how.
 func TestEveryRowOfTheReferenceHasATestOrAReason(t *testing.T) {
 	for kind, rows := range referenceRows(t) {
-		told, explained := map[string]bool{}, map[string]bool{}
+		reported, explained := map[string]bool{}, map[string]bool{}
 		for _, s := range storiesOf(t, kind, rows) {
 			require.NotEmptyf(t, s.rows, "%s is named after rows that the reference does not have", s.name)
 			says := strings.Contains(s.comment, "Differs")
 			purpose := slices.ContainsFunc(s.rows, func(r referenceRow) bool { return r.mark == "D" })
 			assert.Truef(t, purpose || !says, "%s says that it differs, and the list does not", s.name)
 			for _, r := range s.rows {
-				told[r.id], explained[r.id] = true, explained[r.id] || says
+				reported[r.id], explained[r.id] = true, explained[r.id] || says
 			}
 		}
 		for _, r := range rows {
-			assert.Equalf(t, r.mark != "N", told[r.id], "%s is marked %s; has a story: %v", r.id, r.mark, told[r.id])
+			assert.Equalf(t, r.mark != "N", reported[r.id], "%s is marked %s; has a story: %v", r.id, r.mark, reported[r.id])
 			assert.Truef(t, r.mark != "D" || explained[r.id], "no story says how %s differs", r.id)
 		}
 	}

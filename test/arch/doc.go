@@ -4,6 +4,6 @@
 // that the code in README.md and docs/actors.md runs, and that every case, row and bug in the checklists has a test
 // or a stated reason for having none.
 //
-// The tests read the sources themselves, whatever their build tags. That also tells the test cache when to run them
+// The tests read the sources themselves, regardless of their build tags. That also tells the test cache when to run them
 // again.
 package arch

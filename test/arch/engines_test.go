@@ -32,8 +32,8 @@ func TestOnlyAgentsReachEngines(t *testing.T) {
 // askedBy maps each check on a node to the only files that may call it. All other code asks the guard of package nodes. It also lists the calls that bypass the guard.
 var askedBy = map[string][]string{
 	"engines.problem":  {"rebalance/internal/nodes/guard.go"},
-	"age.fact":         {"rebalance/internal/nodes/guard.go"},
-	"eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/store_age.go"},
+	"staleness.fact":   {"rebalance/internal/nodes/guard.go"},
+	"eraser.Check":     {"rebalance/internal/nodes/guard.go", "rebalance/internal/nodes/staleness.go"},
 	"engines.LastSeen": {"rebalance/internal/orchestrator/engine_check.go"},
 	"nodes.Adopt":      {"rebalance/internal/orchestrator/adopt.go"},
 	"nodes.Publish":    {"rebalance/cluster_parts.go"},

@@ -31,9 +31,9 @@ func conversations(t *testing.T) []string {
 
 // Every listed behaviour of the node has a test, and every recorded conversation is on the list.
 func TestEverythingThatTheNodeDoesHasATest(t *testing.T) {
-	tests, there := testFunctions(t, "."), conversations(t)
-	slices.Sort(there)
-	assert.Equal(t, slices.Compact(slices.Clone(there)), there, "a name twice")
+	tests, present := testFunctions(t, "."), conversations(t)
+	slices.Sort(present)
+	assert.Equal(t, slices.Compact(slices.Clone(present)), present, "a name twice")
 	var named []string
 	statement, statements := "", 0
 	for line := range strings.Lines(readDoc(t, "dcp/kvnode/testdata/behaviour.txt")) {
@@ -59,5 +59,5 @@ func TestEverythingThatTheNodeDoesHasATest(t *testing.T) {
 	assert.Empty(t, statement, "a statement without a test")
 	require.Greater(t, statements, 50)
 	slices.Sort(named)
-	assert.Equal(t, there, slices.Compact(named), "the conversations that are there, and those that the list names")
+	assert.Equal(t, present, slices.Compact(named), "the conversations that are there, and those that the list names")
 }

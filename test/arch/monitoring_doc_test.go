@@ -22,15 +22,15 @@ import (
 	"github.com/shearpin/shearpin/supervisor/metrics"
 )
 
-// described records the names and labels of registered metrics.
-type described struct {
+// metricRecorder records the names and labels of registered metrics.
+type metricRecorder struct {
 	prometheus.Registerer
 	names map[string]string
 }
 
 var descWords = regexp.MustCompile(`fqName: "([^"]*)".*variableLabels: \{([^}]*)\}`)
 
-func (d described) Register(c prometheus.Collector) error {
+func (r metricRecorder) Register(c prometheus.Collector) error {
 	descs := make(chan *prometheus.Desc)
 	go func() {
 		defer close(descs)
@@ -38,9 +38,9 @@ func (d described) Register(c prometheus.Collector) error {
 	}()
 	for desc := range descs {
 		words := descWords.FindStringSubmatch(desc.String())
-		d.names[words[1]] = words[2]
+		r.names[words[1]] = words[2]
 	}
-	return d.Registerer.Register(c)
+	return r.Registerer.Register(c)
 }
 
 var metricName = regexp.MustCompile("^ `(shearpin_[a-z_]+)` $")
@@ -57,7 +57,7 @@ func TestMonitoringListsTheMetrics(t *testing.T) {
 		}
 	}
 
-	registered := described{Registerer: prometheus.NewRegistry(), names: map[string]string{}}
+	registered := metricRecorder{Registerer: prometheus.NewRegistry(), names: map[string]string{}}
 	sys := actors.NewSystem(actors.Options{Logger: slog.New(slog.DiscardHandler)})
 	defer func() { assert.NoError(t, sys.Close(context.Background())) }()
 	processes, err := metrics.New(t.Context(), sys, actors.NewBus[supervisor.Event]())
@@ -70,7 +70,7 @@ func TestMonitoringListsTheMetrics(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, manager.Stop(t.Context()))
 
-	of := described{Registerer: prometheus.NewRegistry(), names: registered.names}
+	of := metricRecorder{Registerer: prometheus.NewRegistry(), names: registered.names}
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
 		Nodes: []rebalance.Node{{Name: "n1", Addr: "127.0.0.1:1"}}, Metrics: of,
 	})

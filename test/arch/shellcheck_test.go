@@ -38,6 +38,6 @@ func TestScriptsPassShellcheck(t *testing.T) {
 		return err
 	}))
 	require.Contains(t, command.Args, "rebalance/cmd/shearpin/packaging/debian/postinst")
-	said, err := command.CombinedOutput()
-	require.NoError(t, err, "%s", said)
+	output, err := command.CombinedOutput()
+	require.NoError(t, err, "%s", output)
 }

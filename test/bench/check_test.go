@@ -21,8 +21,8 @@ func TestEveryBenchmarkSetupRuns(t *testing.T) {
 		for _, c := range contenders {
 			t.Run(work.name+"/"+c.name, func(t *testing.T) {
 				w := c.open()
-				figures := work.run(t, w, work.few)
-				require.Len(t, figures, len(work.figures))
+				values := work.run(t, w, work.few)
+				require.Len(t, values, len(work.values))
 				require.Zero(t, w.close(), "processes are left")
 			})
 		}

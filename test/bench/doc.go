@@ -44,7 +44,7 @@
 //     counting all restarts, its fastest mode, and counting those of the last 5 s, for which it scans all of them each time.
 //   - idle: the memory of processes that have handled their first message and are idle: the growth of heap and stacks,
 //     after garbage collections, divided by the number of processes.
-//   - children: a one_for_one supervisor with 1 000 and with 100 000 children, per child: from nothing until all have finished
+//   - children: a one_for_one supervisor with 1 000 and with 100 000 children, per child: from scratch until all have finished
 //     their first callback, and from the stop request until all are dead. "growth" is the figure for 100 000 children divided
 //     by the figure for 1 000: 1 means linear.
 //

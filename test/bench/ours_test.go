@@ -72,16 +72,16 @@ func (w *oursWorld) cast(senders, n int) int {
 	return counted
 }
 
-// within is a process that runs the functions it is called with.
-type within struct{ actors.Base }
+// funcRunner is a process that runs the functions it is called with.
+type funcRunner struct{ actors.Base }
 
-func (within) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (funcRunner) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	from.Reply(msg.(func(c *actors.Context) int)(c))
 	return nil
 }
 
 func (w *oursWorld) within(do func(c *actors.Context) int) int {
-	pid := w.start(within{})
+	pid := w.start(funcRunner{})
 	defer w.stop(pid)
 	n, err := actors.Call[int](context.Background(), pid, do)
 	must(err)

@@ -17,8 +17,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// planned is the cost of planning for one cluster size, and of ordering all moves.
-type planned struct {
+// planningCost is the cost of planning for one cluster size, and of ordering all moves.
+type planningCost struct {
 	vbuckets, nodes, replicas int
 	// fresh is the time for a new map, joins with one more node, leaves with one node fewer again, and returns with a
 	// failed-over node back, given the past maps.
@@ -49,9 +49,9 @@ func nodesNamed(n int) []vbmap.Node {
 }
 
 // measurePlan plans and orders once.
-func measurePlan(t testing.TB, vbuckets, nodes, replicas int) planned {
+func measurePlan(t testing.TB, vbuckets, nodes, replicas int) planningCost {
 	t.Helper()
-	result := planned{vbuckets: vbuckets, nodes: nodes, replicas: replicas}
+	result := planningCost{vbuckets: vbuckets, nodes: nodes, replicas: replicas}
 	p := vbmap.Params{VBuckets: vbuckets, Replicas: replicas}
 	generate := func(spent *time.Duration, current vbmap.Map, nodes []vbmap.Node, past ...vbmap.Past) vbmap.Map {
 		p.Current, p.Nodes, p.Past = current, nodes, past
@@ -176,10 +176,10 @@ func BenchmarkPlan(b *testing.B) {
 	defer func() { must(w.Flush()) }()
 	fmt.Fprintln(w, "\nnodes\treplicas\tvbuckets\tnew map\tgrowth\tnode joins\tgrowth\tnode leaves\tnode returns\tmoves\torder\tgrowth\tmakespan\t")
 	for replicas := 1; replicas <= 2; replicas++ {
-		var above planned
+		var above planningCost
 		for _, size := range planSizes() {
 			b.Run(fmt.Sprintf("vbuckets=%d/nodes=%d/replicas=%d", size[0], size[1], replicas), func(b *testing.B) {
-				var best planned
+				var best planningCost
 				for b.Loop() {
 					best = best.least(measurePlan(b, size[0], size[1], replicas))
 				}
@@ -194,7 +194,7 @@ func BenchmarkPlan(b *testing.B) {
 }
 
 // least takes the shorter times of two rounds. Before the first round there is none.
-func (p planned) least(r planned) planned {
+func (p planningCost) least(r planningCost) planningCost {
 	if p.moves == 0 {
 		return r
 	}
@@ -203,7 +203,7 @@ func (p planned) least(r planned) planned {
 	return r
 }
 
-func (p planned) print(w *tabwriter.Writer, above planned) {
+func (p planningCost) print(w *tabwriter.Writer, above planningCost) {
 	growth := func(now, before time.Duration) string {
 		if above.nodes != p.nodes {
 			return ""

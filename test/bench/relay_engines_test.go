@@ -144,7 +144,7 @@ func (e *engine) say(p *mcbp.Packet) { e.out = p.Append(e.out) }
 func (e *engine) handle(f mcbp.Frame) {
 	if f.IsResponse() {
 		if f.Opcode() == mcbp.OpDCPStreamReq && !e.producer {
-			e.added(f)
+			e.answerAddStream(f)
 		}
 		return
 	}
@@ -195,8 +195,8 @@ func (e *engine) accept(f mcbp.Frame) {
 	e.streams[f.VBucket()] = f.Opaque()
 }
 
-// added answers an ADD_STREAM at the consumer.
-func (e *engine) added(f mcbp.Frame) {
+// answerAddStream answers an ADD_STREAM at the consumer.
+func (e *engine) answerAddStream(f mcbp.Frame) {
 	n := binary.LittleEndian.Uint32(f[12:])
 	if add := e.adds[n]; int(add.VBucket()) != e.victim {
 		answer := mcbp.Response(add, mcbp.StatusSuccess)

@@ -22,8 +22,8 @@ import (
 	"github.com/shearpin/shearpin/dcp/relay"
 )
 
-// troupe is the set of replications into one node. The engines of that node and of all its producers are scripted.
-type troupe struct {
+// replicationSet is the set of replications into one node. The engines of that node and of all its producers are scripted.
+type replicationSet struct {
 	t       testing.TB
 	sys     *actors.System
 	engines *part
@@ -32,34 +32,34 @@ type troupe struct {
 	endings *endings
 }
 
-func openTroupe(t testing.TB, victim, flood, load int) *troupe {
+func openTroupe(t testing.TB, victim, flood, load int) *replicationSet {
 	t.Helper()
-	w := &troupe{t: t, sys: actors.NewSystem(actors.Options{}), engines: cast(t, "engines", victim, flood, load), endings: new(endings)}
-	w.engines.hear(&w.addr)
-	w.engines.hear(&w.load)
-	return w
+	s := &replicationSet{t: t, sys: actors.NewSystem(actors.Options{}), engines: cast(t, "engines", victim, flood, load), endings: new(endings)}
+	s.engines.scanLine(&s.addr)
+	s.engines.scanLine(&s.load)
+	return s
 }
 
-func (w *troupe) close() {
-	require.NoError(w.t, w.sys.Close(context.Background()))
-	w.engines.kill()
+func (s *replicationSet) close() {
+	require.NoError(s.t, s.sys.Close(context.Background()))
+	s.engines.kill()
 }
 
 // manager returns a new manager for which every node's name leads to the engines.
-func (w *troupe) manager() *dcp.Manager {
-	w.t.Helper()
+func (s *replicationSet) manager() *dcp.Manager {
+	s.t.Helper()
 	m, err := dcp.Start(context.Background(), dcp.Options{
-		System: w.sys, Bucket: "orders", Consumer: "n1",
+		System: s.sys, Bucket: "orders", Consumer: "n1",
 		Endpoints: func(node string) (kv.Endpoint, bool) {
-			ep := kv.Endpoint{Node: node, Addr: w.addr}
+			ep := kv.Endpoint{Node: node, Addr: s.addr}
 			if node == "n0" {
-				ep.Dial = w.endings.dial
+				ep.Dial = s.endings.dial
 			}
 			return ep, true
 		},
 	})
-	require.NoError(w.t, err)
-	require.NoError(w.t, m.Prepare(context.Background(), 1))
+	require.NoError(s.t, err)
+	require.NoError(s.t, m.Prepare(context.Background(), 1))
 	return m
 }
 
@@ -116,37 +116,37 @@ func vbuckets(n int, producer string) map[uint16]string {
 
 // earlyEnds sets up streams, one of which ends before its ADD_STREAM is answered, and returns the delays: from the read
 // that returned the STREAM_END to the return of the caller's set-up.
-func (w *troupe) earlyEnds(n int) (took []time.Duration) {
+func (s *replicationSet) earlyEnds(n int) (took []time.Duration) {
 	const streams = 16
 	for range n {
-		m := w.manager()
-		w.endings.last.Store(nil)
+		m := s.manager()
+		s.endings.last.Store(nil)
 		err := m.Apply(context.Background(), 1, "bench", vbuckets(streams, "n0"))
 		now := time.Now()
 		var early *dcp.UnexpectedStreamEnd
-		require.ErrorAs(w.t, err, &early)
-		require.NotNil(w.t, w.endings.last.Load())
-		took = append(took, now.Sub(*w.endings.last.Load()))
-		require.NoError(w.t, m.Stop(context.Background()))
+		require.ErrorAs(s.t, err, &early)
+		require.NotNil(s.t, s.endings.last.Load())
+		took = append(took, now.Sub(*s.endings.last.Load()))
+		require.NoError(s.t, m.Stop(context.Background()))
 	}
 	return took
 }
 
 // busy runs relays between sources and sinks of load until stopped; stop returns how many MiB they have moved. All
 // relays are moving when busy returns.
-func (w *troupe) busy(links int) (stop func() float64) {
+func (s *replicationSet) busy(links int) (stop func() float64) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	var relays []*relay.Relay
 	for range links {
 		var cfg relay.Config
-		cfg.Producer, cfg.Consumer = w.loadConn(loadSource), w.loadConn(loadSink)
+		cfg.Producer, cfg.Consumer = s.loadConn(loadSource), s.loadConn(loadSink)
 		r := relay.New(cfg)
 		relays = append(relays, r)
 		running.Go(func() { _ = r.Run(ctx) })
 	}
 	for _, r := range relays {
-		require.Eventually(w.t, func() bool { return r.Stats().FromProducer.Bytes > 0 }, 20*time.Second, time.Millisecond)
+		require.Eventually(s.t, func() bool { return r.Stats().FromProducer.Bytes > 0 }, 20*time.Second, time.Millisecond)
 	}
 	return func() (moved float64) {
 		cancel()
@@ -158,71 +158,71 @@ func (w *troupe) busy(links int) (stop func() float64) {
 	}
 }
 
-func (w *troupe) loadConn(kind byte) net.Conn {
-	w.t.Helper()
-	conn, err := net.Dial("tcp", w.load)
-	require.NoError(w.t, err)
+func (s *replicationSet) loadConn(kind byte) net.Conn {
+	s.t.Helper()
+	conn, err := net.Dial("tcp", s.load)
+	require.NoError(s.t, err)
 	_, err = conn.Write([]byte{kind})
-	require.NoError(w.t, err)
+	require.NoError(s.t, err)
 	return conn
 }
 
 // setUps sets up streams and closes them again, with one call each, and returns the times per stream.
-func (w *troupe) setUps(streams, n int) (up, down []time.Duration) {
-	m := w.manager()
-	require.NoError(w.t, m.Apply(context.Background(), 1, "bench", map[uint16]string{0: "n2"}))
-	require.NoError(w.t, m.Apply(context.Background(), 1, "bench", map[uint16]string{0: ""}))
+func (s *replicationSet) setUps(streams, n int) (up, down []time.Duration) {
+	m := s.manager()
+	require.NoError(s.t, m.Apply(context.Background(), 1, "bench", map[uint16]string{0: "n2"}))
+	require.NoError(s.t, m.Apply(context.Background(), 1, "bench", map[uint16]string{0: ""}))
 	for range n {
 		runtime.GC()
 		begin := time.Now()
-		require.NoError(w.t, m.Apply(context.Background(), 1, "bench", vbuckets(streams, "n2")))
+		require.NoError(s.t, m.Apply(context.Background(), 1, "bench", vbuckets(streams, "n2")))
 		set := time.Now()
-		require.NoError(w.t, m.Apply(context.Background(), 1, "bench", vbuckets(streams, "")))
+		require.NoError(s.t, m.Apply(context.Background(), 1, "bench", vbuckets(streams, "")))
 		closed := time.Now()
 		up = append(up, set.Sub(begin)/time.Duration(streams))
 		down = append(down, closed.Sub(set)/time.Duration(streams))
 	}
-	require.NoError(w.t, m.Stop(context.Background()))
+	require.NoError(s.t, m.Stop(context.Background()))
 	return up, down
 }
 
 // idleLinks returns the memory, in KB, and the goroutines of a link that has one idle stream.
-func (w *troupe) idleLinks(n int) (memory, goroutines float64) {
-	m := w.manager()
+func (s *replicationSet) idleLinks(n int) (memory, goroutines float64) {
+	m := s.manager()
 	before, routines := resident(), runtime.NumGoroutine()
 	changes := map[uint16]string{}
 	for vb := range uint16(n) {
 		changes[vb] = fmt.Sprintf("p%d", vb)
 	}
-	require.NoError(w.t, m.Apply(context.Background(), 1, "bench", changes))
+	require.NoError(s.t, m.Apply(context.Background(), 1, "bench", changes))
 	after, all := resident(), runtime.NumGoroutine()
 	status, err := m.Status(context.Background())
-	require.NoError(w.t, err)
-	require.Len(w.t, status.Links, n)
-	require.NoError(w.t, m.Stop(context.Background()))
+	require.NoError(s.t, err)
+	require.Len(s.t, status.Links, n)
+	require.NoError(s.t, m.Stop(context.Background()))
 	return float64(after-before) / float64(n) / 1000, float64(all-routines) / float64(n)
 }
 
 // The links really do the work that is measured.
 func TestLinkBenchmarksRun(t *testing.T) {
 	t.Run("early end", func(t *testing.T) {
-		w := openTroupe(t, 0, 10, 10)
-		defer w.close()
-		stop := w.busy(2)
-		require.Len(t, w.earlyEnds(3), 3)
+		s := openTroupe(t, 0, 10, 10)
+		defer s.close()
+		stop := s.busy(2)
+		require.Len(t, s.earlyEnds(3), 3)
 		require.Positive(t, stop())
 	})
 	t.Run("set-up", func(t *testing.T) {
-		w := openTroupe(t, -1, 0, 0)
-		defer w.close()
-		up, down := w.setUps(64, 2)
+		s := openTroupe(t, -1, 0, 0)
+		defer s.close()
+		up, down := s.setUps(64, 2)
 		require.Len(t, up, 2)
 		require.Len(t, down, 2)
 	})
 	t.Run("idle", func(t *testing.T) {
-		w := openTroupe(t, -1, 0, 0)
-		defer w.close()
-		_, goroutines := w.idleLinks(5)
+		s := openTroupe(t, -1, 0, 0)
+		defer s.close()
+		_, goroutines := s.idleLinks(5)
 		require.Positive(t, goroutines)
 	})
 }
@@ -244,30 +244,30 @@ func BenchmarkLinks(b *testing.B) {
 			{"opposite at full rate", 0, 0, fullRate},
 			{"both at full rate", 2, fullRate, fullRate},
 		} {
-			w := openTroupe(b, 0, c.flood, c.load)
-			stop := w.busy(c.links)
-			w.earlyEnds(20)
-			w.endings.opposite.Store(0)
+			s := openTroupe(b, 0, c.flood, c.load)
+			stop := s.busy(c.links)
+			s.earlyEnds(20)
+			s.endings.opposite.Store(0)
 			begin := time.Now()
-			took := w.earlyEnds(earlyEnds)
+			took := s.earlyEnds(earlyEnds)
 			seconds := time.Since(begin).Seconds()
-			others, opposite := stop()/seconds, float64(w.endings.opposite.Load())/(1<<20)/seconds
-			w.close()
+			others, opposite := stop()/seconds, float64(s.endings.opposite.Load())/(1<<20)/seconds
+			s.close()
 			slices.Sort(took)
 			line("early STREAM_END to the caller's error\t%s\tothers %.0f MiB/s\topposite %.0f MiB/s\tp50 %v\tp99 %v\tmax %v", c.name,
 				others, opposite, took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
 		}
 	})
 	b.Run("set_up", func(b *testing.B) {
-		w := openTroupe(b, -1, 0, 0)
-		defer w.close()
-		up, down := w.setUps(1024, 20)
+		s := openTroupe(b, -1, 0, 0)
+		defer s.close()
+		up, down := s.setUps(1024, 20)
 		line("1024 streams set up: %v per stream, torn down: %v per stream (medians of 20)", median(up), median(down))
 	})
 	b.Run("idle", func(b *testing.B) {
-		w := openTroupe(b, -1, 0, 0)
-		defer w.close()
-		memory, goroutines := w.idleLinks(500)
+		s := openTroupe(b, -1, 0, 0)
+		defer s.close()
+		memory, goroutines := s.idleLinks(500)
 		line("idle link: %.1f KB, %.1f goroutines", memory, goroutines)
 	})
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)

@@ -67,10 +67,10 @@ const profileEnv = "SHEARPIN_BENCH_PROFILE"
 func again(kind string) func(testing.TB, string, sides) (string, func() usage) {
 	return func(t testing.TB, producer string, keys sides) (addr string, _ func() usage) {
 		p := cast(t, "mover", kind, producer, keys.producer, keys.consumer)
-		p.hear(&addr)
+		p.scanLine(&addr)
 		return addr, func() (u usage) {
-			p.hear(&u.cpu, &u.mallocs)
-			p.done()
+			p.scanLine(&u.cpu, &u.mallocs)
+			p.wait()
 			return u
 		}
 	}

@@ -85,16 +85,16 @@ func launch(t testing.TB, name string, cmd *exec.Cmd) *part {
 	return p
 }
 
-// hear scans the next line that the part prints into values.
-func (p *part) hear(values ...any) {
+// scanLine scans the next line that the part prints into values.
+func (p *part) scanLine(values ...any) {
 	p.t.Helper()
 	require.True(p.t, p.lines.Scan(), "%s has nothing more to say", p.name)
 	_, err := fmt.Sscan(p.lines.Text(), values...)
 	require.NoError(p.t, err, "%s said %q", p.name, p.lines.Text())
 }
 
-// done waits for the part to end.
-func (p *part) done() {
+// wait waits for the part to end.
+func (p *part) wait() {
 	p.t.Helper()
 	require.NoError(p.t, p.cmd.Wait(), p.name)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// moved is the result of one run of a mover.
-type moved struct {
+// moverResult is the result of one run of a mover.
+type moverResult struct {
 	cpuPerKiB float64 // nanoseconds
 	frames    float64 // millions per second
 	allocs    float64 // per frame
@@ -38,26 +38,26 @@ var values = []struct {
 const volume = 1 << 30
 
 // move runs one mover on blocks of documents.
-func move(t testing.TB, m mover, keys sides, value, blocks int, check bool) moved {
+func move(t testing.TB, m mover, keys sides, value, blocks int, check bool) moverResult {
 	t.Helper()
 	var producerAddr string
 	var sent, got uint32
 	var bytes int64
 	var took time.Duration
 	producer := cast(t, "producer", value, blocks, check, keys.producer)
-	producer.hear(&producerAddr)
+	producer.scanLine(&producerAddr)
 	addr, usage := m.start(t, producerAddr, keys)
 	consumer := cast(t, "consumer", addr, check, keys.consumer)
-	consumer.hear(&bytes, &took, &got)
+	consumer.scanLine(&bytes, &took, &got)
 	used := usage()
-	producer.hear(&sent)
-	producer.done()
-	consumer.done()
+	producer.scanLine(&sent)
+	producer.wait()
+	consumer.wait()
 	b, frames := block(value)
 	require.EqualValues(t, blocks*len(b), bytes)
 	require.Equal(t, sent, got)
 	n := float64(blocks * frames)
-	return moved{
+	return moverResult{
 		cpuPerKiB: float64(used.cpu) / float64(bytes) * 1024,
 		frames:    n / float64(took.Microseconds()+1),
 		allocs:    float64(used.mallocs) / n,
@@ -86,7 +86,7 @@ func BenchmarkRelay(b *testing.B) {
 	fmt.Fprintln(w, "value\tmover\tCPU ns/KiB\tover io.Copy\tby rounds\tM frames/s\tover io.Copy\tallocs/frame\ttarget")
 	for _, v := range values {
 		b.Run(fmt.Sprint(v.size), func(b *testing.B) {
-			rounds := make([][]moved, len(contenders))
+			rounds := make([][]moverResult, len(contenders))
 			blk, _ := block(v.size)
 			for b.Loop() {
 				begin := len(rounds[ourRelay])
@@ -106,15 +106,15 @@ func BenchmarkRelay(b *testing.B) {
 	fmt.Fprintf(os.Stdout, "\n%s\n", text.String())
 }
 
-func cpuOf(rounds []moved) float64 {
-	return medianOf(rounds, func(m moved) float64 { return m.cpuPerKiB })
+func cpuOf(rounds []moverResult) float64 {
+	return medianOf(rounds, func(m moverResult) float64 { return m.cpuPerKiB })
 }
 
-func framesOf(rounds []moved) float64 {
-	return medianOf(rounds, func(m moved) float64 { return m.frames })
+func framesOf(rounds []moverResult) float64 {
+	return medianOf(rounds, func(m moverResult) float64 { return m.frames })
 }
 
-func medianOf(rounds []moved, figure func(moved) float64) float64 {
+func medianOf(rounds []moverResult, figure func(moverResult) float64) float64 {
 	var all []float64
 	for _, m := range rounds {
 		all = append(all, figure(m))
@@ -122,7 +122,7 @@ func medianOf(rounds []moved, figure func(moved) float64) float64 {
 	return median(all)
 }
 
-func throughputRow(value int, limit float64, name string, rounds, base []moved, ours bool) string {
+func throughputRow(value int, limit float64, name string, rounds, base []moverResult, ours bool) string {
 	var single []float64
 	for i, m := range rounds {
 		single = append(single, over(m.cpuPerKiB, base[i].cpuPerKiB))
@@ -138,5 +138,5 @@ func throughputRow(value int, limit float64, name string, rounds, base []moved, 
 	}
 	return fmt.Sprintf("%d\t%s\t%.1f\t%.2f\t%.2f (%.2f-%.2f)\t%.3f\t%.2f\t%.5f\t%s", value, name, cpuOf(rounds), ratio,
 		median(single), single[0], single[len(single)-1], framesOf(rounds), over(framesOf(rounds), framesOf(base)),
-		medianOf(rounds, func(m moved) float64 { return m.allocs }), verdict)
+		medianOf(rounds, func(m moverResult) float64 { return m.allocs }), verdict)
 }

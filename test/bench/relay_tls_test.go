@@ -70,7 +70,7 @@ func BenchmarkRelayTLS(b *testing.B) {
 	}{{"producer", sides{keys, unencrypted}}, {"both", sides{keys, keys}}} {
 		for _, size := range []int{256, 4 << 10, 1 << 20} {
 			b.Run(fmt.Sprint(encrypted.name, "/", size), func(b *testing.B) {
-				rounds := make([][]moved, len(contenders))
+				rounds := make([][]moverResult, len(contenders))
 				blk, _ := block(size)
 				for b.Loop() {
 					for c, m := range contenders {

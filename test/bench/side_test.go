@@ -15,8 +15,8 @@ func BenchmarkSide(b *testing.B) {
 	var rows []row
 	for _, work := range workloads {
 		b.Run(work.name, func(b *testing.B) {
-			measured := make([]row, len(work.figures))
-			for i, f := range work.figures {
+			measured := make([]row, len(work.values))
+			for i, f := range work.values {
 				measured[i].figure = f
 			}
 			for b.Loop() {
@@ -55,16 +55,16 @@ func BenchmarkAlone(b *testing.B) {
 	for _, c := range contenders {
 		for _, work := range workloads {
 			b.Run(c.name+"/"+work.name, func(b *testing.B) {
-				figures := make([][]float64, len(work.figures))
+				values := make([][]float64, len(work.values))
 				for b.Loop() {
 					w := c.open()
 					for i, v := range work.run(b, w, work.n) {
-						figures[i] = append(figures[i], v)
+						values[i] = append(values[i], v)
 					}
 					w.close()
 				}
-				for i, f := range work.figures {
-					b.ReportMetric(median(figures[i]), key(f.name)+"-"+f.unit)
+				for i, f := range work.values {
+					b.ReportMetric(median(values[i]), key(f.name)+"-"+f.unit)
 				}
 			})
 		}

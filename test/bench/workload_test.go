@@ -10,8 +10,8 @@ import (
 
 // workload is work that every world does, and its figures.
 type workload struct {
-	name    string
-	figures []figure
+	name   string
+	values []figure
 	// n is the amount of work in a round, few that in a check of correctness.
 	n, few int
 	// rounds is the number of rounds per iteration: many for quick work, which a short disturbance spoils.
@@ -53,43 +53,43 @@ const manyRestarts = 1 << 30
 
 var workloads = []workload{
 	{
-		name: "cast", figures: []figure{{"cast", perSecond, target{0.7, ratioAtLeast}}}, n: 300_000, few: 1000, rounds: 5,
+		name: "cast", values: []figure{{"cast", perSecond, target{0.7, ratioAtLeast}}}, n: 300_000, few: 1000, rounds: 5,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return rate(t, n, func() int { return w.cast(1, n) })
 		},
 	},
 	{
-		name: "cast4", figures: []figure{{"cast, 4 senders", perSecond, target{}}}, n: 300_000, few: 1001, rounds: 5,
+		name: "cast4", values: []figure{{"cast, 4 senders", perSecond, target{}}}, n: 300_000, few: 1001, rounds: 5,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return rate(t, n, func() int { return w.cast(4, n) })
 		},
 	},
 	{
-		name: "castwithin", figures: []figure{{"cast by a process", perSecond, target{}}}, n: 300_000, few: 1000, rounds: 5,
+		name: "castwithin", values: []figure{{"cast by a process", perSecond, target{}}}, n: 300_000, few: 1000, rounds: 5,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return rate(t, n, func() int { return w.castWithin(n) })
 		},
 	},
 	{
-		name: "call", figures: []figure{{"call, p50", micros, target{0.65, ratioAtMost}}}, n: 30_000, few: 300, rounds: 3,
+		name: "call", values: []figure{{"call, p50", micros, target{0.65, ratioAtMost}}}, n: 30_000, few: 300, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return p50(t, n, func(sw *stopwatch) int { return w.call(0, n, sw) })
 		},
 	},
 	{
-		name: "callbound", figures: []figure{{"call with a bound, p50", micros, target{}}}, n: 30_000, few: 300, rounds: 3,
+		name: "callbound", values: []figure{{"call with a bound, p50", micros, target{}}}, n: 30_000, few: 300, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return p50(t, n, func(sw *stopwatch) int { return w.call(5*time.Second, n, sw) })
 		},
 	},
 	{
-		name: "callwithin", figures: []figure{{"call by a process, p50", micros, target{}}}, n: 30_000, few: 300, rounds: 3,
+		name: "callwithin", values: []figure{{"call by a process, p50", micros, target{}}}, n: 30_000, few: 300, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return p50(t, n, func(sw *stopwatch) int { return w.callWithin(n, sw) })
 		},
 	},
 	{
-		name: "spawn", figures: []figure{
+		name: "spawn", values: []figure{
 			{"spawn + stop", perSecond, target{0.7, ratioAtLeast}},
 			{"spawn + stop, p50", micros, target{}},
 		}, n: 30_000, few: 300, rounds: 3,
@@ -99,32 +99,32 @@ var workloads = []workload{
 		},
 	},
 	{
-		name: "spawnunseen", figures: []figure{{"spawn + stop, unseen", perSecond, target{}}}, n: 30_000, few: 300, rounds: 3,
+		name: "spawnunseen", values: []figure{{"spawn + stop, unseen", perSecond, target{}}}, n: 30_000, few: 300, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return rate(t, n, func() int { return w.spawnUnseen(n) })
 		},
 	},
 	{
-		name: "crash", figures: []figure{{"crash to restarted, p50", micros, target{0.9, ratioAtMost}}}, n: 3000, few: 50, rounds: 3,
+		name: "crash", values: []figure{{"crash to restarted, p50", micros, target{0.9, ratioAtMost}}}, n: 3000, few: 50, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return p50(t, n, func(sw *stopwatch) int { return w.crash(0, n, sw) })
 		},
 	},
 	{
-		name: "crashperiod", figures: []figure{{"crash, counted in a period, p50", micros, target{0.9, ratioAtMost}}}, n: 3000, few: 50, rounds: 3,
+		name: "crashperiod", values: []figure{{"crash, counted in a period, p50", micros, target{0.9, ratioAtMost}}}, n: 3000, few: 50, rounds: 3,
 		run: func(t testing.TB, w world, n int) []float64 {
 			return p50(t, n, func(sw *stopwatch) int { return w.crash(5*time.Second, n, sw) })
 		},
 	},
 	{
-		name: "idle", figures: []figure{
+		name: "idle", values: []figure{
 			{"idle process, memory", kilobytes, target{1.6, atMost}},
 			{"idle process, goroutines", times, target{0.01, atMost}}, // a few are kept by all together
 		}, n: 100_000, few: 300, rounds: 1,
 		run: idle,
 	},
 	{
-		name: "children", figures: []figure{
+		name: "children", values: []figure{
 			{"start, 1 000 children", micros, target{}},
 			{"start, 100 000 children", micros, target{}},
 			{"start, growth", times, target{aboutLinear, atMost}},
@@ -199,12 +199,12 @@ func children(t testing.TB, w world, n int) []float64 {
 	}
 	runtime.GC()
 	family(n, &large)
-	var figures []float64
+	var values []float64
 	for i := range small {
 		few, many := micro(small[i], n), micro(large[i], n)
-		figures = append(figures, few, many, many/few)
+		values = append(values, few, many, many/few)
 	}
-	return figures
+	return values
 }
 
 // micro returns the microseconds per unit of n.

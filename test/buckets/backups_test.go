@@ -84,9 +84,9 @@ func TestBackupsShowInTheStatusAndTheMetrics(t *testing.T) {
 	}
 	requireMetrics := func(completed time.Time, failed int) {
 		t.Helper()
-		figures := inspecttest.Figures(t, registry)
-		assert.InDelta(t, failed, figures["backup_failed orders"], 0)
-		seconds, exists := figures["backup_completed_timestamp_seconds orders"]
+		values := inspecttest.MetricValues(t, registry)
+		assert.InDelta(t, failed, values["backup_failed orders"], 0)
+		seconds, exists := values["backup_completed_timestamp_seconds orders"]
 		if assert.Equal(t, !completed.IsZero(), exists); exists {
 			assert.InDelta(t, completed.Unix(), seconds, 0)
 		}

@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/test/support/clustertest"
 )
 
-// A second manager on the same nodes, with a store of its own, is refused before it touches the bucket. The first goes on.
+// A second manager on the same nodes, with a store of its own, is refused before it touches the bucket. The first continues.
 func TestABucketOfAnotherManagerIsNotTaken(t *testing.T) {
 	long.Only(t)
 	var nodes []rebalance.Node

@@ -57,10 +57,10 @@ func TestABucketWhoseKeysDoNotFitInMemoryAdmitsNoClients(t *testing.T) {
 			return w.Cluster.NodeStatuses()[0]
 		}
 
-		is := restart(true)
-		assert.Equal(t, rebalance.NodeDown, is.State)
-		assert.Equal(t, rebalance.NodeWarmupOOM, is.Problem)
-		assert.Contains(t, is.Reason, "raise the quota")
+		status := restart(true)
+		assert.Equal(t, rebalance.NodeDown, status.State)
+		assert.Equal(t, rebalance.NodeWarmupOOM, status.Problem)
+		assert.Contains(t, status.Reason, "raise the quota")
 		require.ErrorContains(t, w.Janitor().Problem(), "did not fit in its memory quota")
 		_, err := w.Client("n0").Set(w.Ctx, 0, "key", []byte("value"), 0, 0, 0)
 		require.ErrorIs(t, err, mcbp.StatusTemporaryFailure)

@@ -70,10 +70,10 @@ func TestRaisingReplicasToThreeWarnsOfEnginesThatWillRefuseDurableWrites(t *test
 		require.NoError(t, err)
 		return change.Limits
 	}
-	said := []string{"n1: durable writes to vbuckets with 3 replicas are refused until the KV engine is restarted"}
+	output := []string{"n1: durable writes to vbuckets with 3 replicas are refused until the KV engine is restarted"}
 	require.Eventually(t, func() bool { return len(edit(3)) > 0 }, 10*time.Second, 10*time.Millisecond, "the engine has been asked")
-	assert.Equal(t, said, edit(3))
-	assert.Equal(t, said, bucketLimits(w))
+	assert.Equal(t, output, edit(3))
+	assert.Equal(t, output, bucketLimits(w))
 	assert.Empty(t, edit(2))
 	edit(3)
 	require.NoError(t, w.Rebalance(rebalance.Request{}).Err)

@@ -151,15 +151,15 @@ func (l *listing) object(name string, object types.Object) {
 		l.addf("func %s%s", name, l.call(object.Signature()))
 	case *types.TypeName:
 		if named, ok := types.Unalias(object.Type()).(*types.Named); ok && l.names[named.Obj()] == name {
-			l.named(name, named)
+			l.listNamedType(name, named)
 		} else {
 			l.addf("type %s = %s", name, l.text(object.Type()))
 		}
 	}
 }
 
-// named lists a type with its fields and methods. An interface is one line, because adding a method would break its implementations.
-func (l *listing) named(name string, named *types.Named) {
+// listNamedType lists a type with its fields and methods. An interface is one line, because adding a method would break its implementations.
+func (l *listing) listNamedType(name string, named *types.Named) {
 	if under, ok := named.Underlying().(*types.Struct); ok {
 		l.addf("type %s struct", name)
 		for field := range under.Fields() {

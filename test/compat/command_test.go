@@ -51,8 +51,8 @@ func built(sources, name string) (path string, err error) {
 func quietly(dir, name string, args ...string) error {
 	cmd := exec.CommandContext(context.Background(), name, args...)
 	cmd.Dir = dir
-	if said, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", name, err, said)
+	if output, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", name, err, output)
 	}
 	return nil
 }
@@ -143,13 +143,13 @@ func start(t *testing.T, dir, line string) (*process, string) {
 	p.out = bufio.NewReader(out)
 	limit := time.AfterFunc(within, func() { _ = p.cmd.Process.Kill() })
 	defer limit.Stop()
-	said, err := p.out.ReadString('\n')
+	output, err := p.out.ReadString('\n')
 	if err != nil {
 		p.end(t, syscall.SIGKILL)
 		require.NoError(t, err, "%s: %s", line, p.err.String())
 	}
-	require.NoError(t, json.Unmarshal([]byte(said), &p.up))
-	return p, said
+	require.NoError(t, json.Unmarshal([]byte(output), &p.up))
+	return p, output
 }
 
 // end sends a signal and waits for the process to end. status is -1 if the signal ended it. A second call does nothing.

@@ -25,8 +25,8 @@ var levels = map[string]mcbp.DurabilityLevel{
 	"unanswered": mcbp.DurabilityMajority,
 }
 
-// patience is the timeout of a durable write that gets no answer because a replica is missing.
-const patience = time.Second
+// testTimeout is the timeout of a durable write that gets no answer because a replica is missing.
+const testTimeout = time.Second
 
 // durable are the features that clients negotiate for durable writes.
 var durable = []mcbp.Feature{
@@ -56,7 +56,7 @@ func (s *session) documents(bucket, lines string) string {
 			nodes = append(nodes, client)
 		}
 	}
-	var said strings.Builder
+	var output strings.Builder
 	for line := range strings.Lines(lines) {
 		words := strings.Fields(line)
 		vb, err := strconv.ParseUint(words[1], 10, 16)
@@ -68,18 +68,18 @@ func (s *session) documents(bucket, lines string) string {
 				break
 			}
 		}
-		said.WriteString(strings.TrimSpace(line) + ": ")
+		output.WriteString(strings.TrimSpace(line) + ": ")
 		if errors.Is(status, context.DeadlineExceeded) {
-			said.WriteString("no answer\n")
+			output.WriteString("no answer\n")
 			continue
 		}
 		code := mcbp.StatusSuccess
 		if status != nil && !errors.As(status, &code) {
 			require.NoError(s.t, status)
 		}
-		said.WriteString(strings.TrimSpace(fmt.Sprintf("%#02x %s", uint16(code), value)) + "\n")
+		output.WriteString(strings.TrimSpace(fmt.Sprintf("%#02x %s", uint16(code), value)) + "\n")
 	}
-	return said.String()
+	return output.String()
 }
 
 func document(ctx context.Context, node *kv.Client, do string, vb uint16, words []string) ([]byte, error) {
@@ -105,7 +105,7 @@ func document(ctx context.Context, node *kv.Client, do string, vb uint16, words 
 	}
 	if how == "unanswered" {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, patience)
+		ctx, cancel = context.WithTimeout(ctx, testTimeout)
 		defer cancel()
 	}
 	answer, err := node.Do(ctx, &p)

@@ -48,15 +48,15 @@ var metrics = map[string]string{
 	"shearpin_stream_setup_duration_seconds":        "bucket,consumer",
 }
 
-// described records the names and labels of registered metrics.
-type described struct {
+// metricRecorder records the names and labels of registered metrics.
+type metricRecorder struct {
 	prometheus.Registerer
 	labels map[string][]string
 }
 
 var description = regexp.MustCompile(`fqName: "([^"]*)".*variableLabels: \{([^}]*)\}`)
 
-func (d described) Register(c prometheus.Collector) error {
+func (r metricRecorder) Register(c prometheus.Collector) error {
 	descriptions := make(chan *prometheus.Desc)
 	go func() {
 		defer close(descriptions)
@@ -64,16 +64,16 @@ func (d described) Register(c prometheus.Collector) error {
 	}()
 	for each := range descriptions {
 		words := description.FindStringSubmatch(each.String())
-		d.labels[words[1]] = strings.Split(words[2], ",")
+		r.labels[words[1]] = strings.Split(words[2], ",")
 	}
-	return d.Registerer.Register(c)
+	return r.Registerer.Register(c)
 }
 
 func TestMetricsKeepTheirNamesAndLabels(t *testing.T) {
 	t.Parallel()
 	system := actors.NewSystem(actors.Options{Logger: slog.New(slog.DiscardHandler)})
 	defer func() { assert.NoError(t, system.Close(context.Background())) }()
-	registered := described{prometheus.NewRegistry(), map[string][]string{}}
+	registered := metricRecorder{prometheus.NewRegistry(), map[string][]string{}}
 	manager, err := dcp.Start(t.Context(), dcp.Options{
 		System: system, Bucket: "orders", Consumer: "n1", Metrics: registered,
 		Endpoints: func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false },

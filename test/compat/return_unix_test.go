@@ -93,11 +93,11 @@ func TestNeighbouringReleasesAddANodeBack(t *testing.T) {
 	t.Parallel()
 	s := newSelfHealing(t, `{name: orders, vbuckets: 6}`)
 
-	// Without its agent, the engine doesn't hear of its failover, and takes writes.
+	// Without its agent, the engine doesn't learn of its failover, and takes writes.
 	engine := s.processes["n1"].cmd.Process
 	require.NoError(t, engine.Signal(syscall.SIGSTOP))
 	s.end("a1", "KILL")
-	s.await(func(is rebalance.Status) bool { return len(is.Returns) == 1 && is.State == rebalance.Idle })
+	s.await(func(status rebalance.Status) bool { return len(status.Returns) == 1 && status.State == rebalance.Idle })
 	require.NoError(t, engine.Signal(syscall.SIGCONT))
 	client, err := kv.Connect(t.Context(), kv.Endpoint{Addr: s.known["$n1"]}, "orders")
 	require.NoError(t, err)
@@ -112,14 +112,14 @@ func TestNeighbouringReleasesAddANodeBack(t *testing.T) {
 
 	s.startAgent("neighbour", 1, "$a1")
 	if !s.succeeds("neighbour backup list --help") {
-		s.await(func(is rebalance.Status) bool {
-			return len(is.Returns) == 1 && strings.Contains(is.Returns[0].Obstacle, "must be upgraded first")
+		s.await(func(status rebalance.Status) bool {
+			return len(status.Returns) == 1 && strings.Contains(status.Returns[0].Obstacle, "must be upgraded first")
 		})
 		t.Log("the node has stayed out")
 		s.end("a1", "TERM")
 		s.startAgent("shearpin", 1, "$a1")
 	}
-	status := s.await(func(is rebalance.Status) bool { return len(is.Returns) == 0 })
+	status := s.await(func(current rebalance.Status) bool { return len(current.Returns) == 0 })
 	require.Len(t, status.Saved, 1)
 	assert.Equal(t, written, status.Saved[0].Changes)
 	assert.True(t, s.succeeds("shearpin wait --healthy --balanced"))

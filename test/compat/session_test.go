@@ -102,14 +102,14 @@ func (s *session) fill(text string) string {
 }
 
 func (s *session) start(name, line string) facts {
-	p, said := start(s.t, s.dir, s.fill(line))
+	p, output := start(s.t, s.dir, s.fill(line))
 	s.processes[name] = p
 	for key, value := range p.up {
 		s.known["$"+name+"."+key] = fmt.Sprint(value)
 	}
 	s.known["$"+name] = s.known["$"+name+".addr"]
 	seen := facts{}
-	seen.learnJSON([]byte(said))
+	seen.learnJSON([]byte(output))
 	return seen
 }
 

@@ -251,8 +251,8 @@ func TestAStoreKeepsItsAutomaticFailover(t *testing.T) {
 		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
 	})
 	require.NoError(t, err)
-	is := cluster.AutoFailover()
-	assert.Equal(t, []any{rebalance.AutoFailoverOn, rebalance.Seconds(2), 1}, []any{is.Mode, is.RebuildAfter, is.Count})
+	auto := cluster.AutoFailover()
+	assert.Equal(t, []any{rebalance.AutoFailoverOn, rebalance.Seconds(2), 1}, []any{auto.Mode, auto.RebuildAfter, auto.Count})
 	incidents := cluster.Incidents()
 	require.Len(t, incidents, 1)
 	assert.Equal(t, []string{"n3"}, incidents[0].Nodes)
@@ -313,7 +313,7 @@ func TestAutoFailoverSettingsAreKept(t *testing.T) {
 		Store: kept, Dial: memnet.New(1, 0).Dialer("manager"), Management: rebalance.Management{Disabled: true}, // the nodes are gone
 	})
 	require.NoError(t, err)
-	is := cluster.AutoFailover()
-	assert.Equal(t, []any{rebalance.AutoFailoverWatch, rebalance.Seconds(45), 2}, []any{is.Mode, is.After, is.MaxNodes})
+	auto := cluster.AutoFailover()
+	assert.Equal(t, []any{rebalance.AutoFailoverWatch, rebalance.Seconds(45), 2}, []any{auto.Mode, auto.After, auto.MaxNodes})
 	require.NoError(t, cluster.Close(t.Context()))
 }

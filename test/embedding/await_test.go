@@ -12,27 +12,27 @@ import (
 )
 
 func TestUnmetConditionsAreStructured(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("a", "b")
-		require.NoError(t, c.Await(s.ctx, rebalance.Healthy, rebalance.Balanced))
-		require.NoError(t, c.AddNode(s.ctx, s.startNew("c")[0]))
-		require.NoError(t, c.Await(s.ctx, rebalance.Healthy))
-		unmet, err := c.Unmet(s.ctx, rebalance.Balanced, rebalance.Settled)
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("a", "b")
+		require.NoError(t, c.Await(e.ctx, rebalance.Healthy, rebalance.Balanced))
+		require.NoError(t, c.AddNode(e.ctx, e.startNew("c")[0]))
+		require.NoError(t, c.Await(e.ctx, rebalance.Healthy))
+		unmet, err := c.Unmet(e.ctx, rebalance.Balanced, rebalance.Settled)
 		require.NoError(t, err)
 		assert.Equal(t, []rebalance.Unmet{{Condition: rebalance.Balanced, Bucket: bucket, VBuckets: 4, Reason: "orders: 4 vbuckets have to move"}}, unmet)
 
-		_, err = c.Unmet(s.ctx)
+		_, err = c.Unmet(e.ctx)
 		require.ErrorIs(t, err, rebalance.ErrInvalidSetting)
-		require.ErrorIs(t, c.Await(s.ctx, "helthy"), rebalance.ErrInvalidSetting)
+		require.ErrorIs(t, c.Await(e.ctx, "helthy"), rebalance.ErrInvalidSetting)
 	})
 }
 
 func TestAClusterIsNotSettledJustAfterANodeHasFrozen(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("a", "b")
-		require.NoError(t, c.Await(s.ctx, rebalance.Settled))
-		s.cut("b", everybody, true)
-		ctx, cancel := context.WithTimeout(s.ctx, 20*time.Second)
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("a", "b")
+		require.NoError(t, c.Await(e.ctx, rebalance.Settled))
+		e.cut("b", everybody, true)
+		ctx, cancel := context.WithTimeout(e.ctx, 20*time.Second)
 		defer cancel()
 		err := c.Await(ctx, rebalance.Settled)
 		require.ErrorIs(t, err, context.DeadlineExceeded)

@@ -20,7 +20,7 @@ import (
 )
 
 // call calls a method by its name, with arguments that make sense on a cluster of n0, n1 and n2. Those that aren't listed here are zero.
-func (s *site) call(receiver any, name string) []reflect.Value {
+func (e *testEnv) call(receiver any, name string) []reflect.Value {
 	given := map[string][]any{
 		"AddBack":          {"n1"},
 		"AddNode":          {rebalance.Node{Name: "n9", Addr: "n9" + enginePort}},
@@ -53,7 +53,7 @@ func (s *site) call(receiver any, name string) []reflect.Value {
 	for i := range args {
 		switch in := method.Type().In(i); {
 		case in == reflect.TypeFor[context.Context]():
-			args[i] = reflect.ValueOf(s.ctx)
+			args[i] = reflect.ValueOf(e.ctx)
 		case len(given) > 0:
 			args[i], given = reflect.ValueOf(given[0]), given[1:]
 		case in == reflect.TypeFor[string]():
@@ -66,51 +66,51 @@ func (s *site) call(receiver any, name string) []reflect.Value {
 }
 
 func TestAClosedClusterSaysSoAndChangesNothing(t *testing.T) {
-	onSite(t, true, func(t *testing.T, s *site) {
-		c := s.cluster("n0", "n1", "n2")
-		require.NoError(t, c.AddUser(s.ctx, cluster.NewUser{Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}))
-		require.NoError(t, c.Close(s.ctx))
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		c := e.cluster("n0", "n1", "n2")
+		require.NoError(t, c.AddUser(e.ctx, cluster.NewUser{Name: "shop", Password: "a long password", Roles: []cluster.Role{"bucket_full_access:orders"}}))
+		require.NoError(t, c.Close(e.ctx))
 		for method := range reflect.TypeOf(c).Methods() {
 			last := method.Type.NumOut() - 1
 			if method.Type.Out(last) != reflect.TypeFor[error]() {
 				continue
 			}
-			before, throttle := s.stored(), c.Throttle()
-			err, _ := s.call(c, method.Name)[last].Interface().(error)
+			before, throttle := e.storeEntries(), c.Throttle()
+			err, _ := e.call(c, method.Name)[last].Interface().(error)
 			switch method.Name {
 			case "Close", "Err", "EventLog":
 				assert.NoError(t, err, method.Name)
 			default:
 				assert.ErrorIs(t, err, rebalance.ErrClosed, method.Name)
 			}
-			assert.True(t, reflect.DeepEqual(before, s.stored()) && throttle == c.Throttle(), "%s has changed something", method.Name)
+			assert.True(t, reflect.DeepEqual(before, e.storeEntries()) && throttle == c.Throttle(), "%s has changed something", method.Name)
 		}
 	})
 }
 
 func TestCloseEndsTheCallsThatAreUnderWay(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("n0", "n1")
-		s.cut("n2", everybody, true)
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("n0", "n1")
+		e.cut("n2", everybody, true)
 		added := make(chan error, 1)
-		go func() { added <- c.AddNode(s.ctx, rebalance.Node{Name: "n2", Addr: "n2" + enginePort}) }()
+		go func() { added <- c.AddNode(e.ctx, rebalance.Node{Name: "n2", Addr: "n2" + enginePort}) }()
 		actortest.Elapse(time.Second)
-		require.NoError(t, c.Close(s.ctx))
-		before := s.stored()
+		require.NoError(t, c.Close(e.ctx))
+		before := e.storeEntries()
 		require.ErrorIs(t, <-added, rebalance.ErrClosed)
-		assert.Equal(t, before, s.stored())
+		assert.Equal(t, before, e.storeEntries())
 	})
 }
 
 func TestARebalanceThatIsEndedByCloseSaysSo(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("n0", "n1", "n2")
-		run, err := c.Rebalance(s.ctx, rebalance.Request{Keep: []string{"n0", "n1"}})
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("n0", "n1", "n2")
+		run, err := c.Rebalance(e.ctx, rebalance.Request{Keep: []string{"n0", "n1"}})
 		require.NoError(t, err)
-		require.NoError(t, run.Pause(s.ctx))
-		require.NoError(t, c.Close(s.ctx))
+		require.NoError(t, run.Pause(e.ctx))
+		require.NoError(t, c.Close(e.ctx))
 		for _, name := range []string{"Wait", "Stop", "Pause", "Resume", "AbortMove"} {
-			results := s.call(run, name)
+			results := e.call(run, name)
 			err, _ := results[len(results)-1].Interface().(error)
 			assert.ErrorIs(t, err, rebalance.ErrClosed, name)
 		}
@@ -118,57 +118,57 @@ func TestARebalanceThatIsEndedByCloseSaysSo(t *testing.T) {
 }
 
 func TestAClosedAgentSaysSo(t *testing.T) {
-	onSite(t, true, func(t *testing.T, s *site) {
-		m := s.start("n0", "n0", t.TempDir())
-		s.stop(m)
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		m := e.start("n0", "n0", t.TempDir())
+		e.stop(m)
 		_, err := m.agent.Reconfigure(rebalance.AgentConfig{Node: "n0", Engine: m.Addr, Listen: "127.0.0.1:0"})
 		assert.ErrorIs(t, err, rebalance.ErrClosed)
-		_, err = m.agent.Tree(s.ctx)
+		_, err = m.agent.Tree(e.ctx)
 		assert.ErrorIs(t, err, rebalance.ErrClosed)
 	})
 }
 
 func TestASecondCloseDoesNothing(t *testing.T) {
-	for name, open := range map[string]func(*site, prometheus.Registerer) (func(context.Context) error, error){
-		"cluster": func(s *site, metrics prometheus.Registerer) (func(context.Context) error, error) {
-			config := s.config(s.machines["n0"].Node)
+	for name, open := range map[string]func(*testEnv, prometheus.Registerer) (func(context.Context) error, error){
+		"cluster": func(e *testEnv, metrics prometheus.Registerer) (func(context.Context) error, error) {
+			config := e.config(e.machines["n0"].Node)
 			config.Metrics = metrics
-			c, err := rebalance.Open(s.ctx, config)
+			c, err := rebalance.Open(e.ctx, config)
 			return c.Close, err
 		},
-		"agent": func(s *site, metrics prometheus.Registerer) (func(context.Context) error, error) {
-			agent, err := rebalance.OpenAgent(s.ctx, rebalance.AgentConfig{
-				Node: "n0", Engine: "n0" + enginePort, Listener: s.net.Listen("n0" + agentPort), Dial: s.dialer("n0"), Metrics: metrics,
+		"agent": func(e *testEnv, metrics prometheus.Registerer) (func(context.Context) error, error) {
+			agent, err := rebalance.OpenAgent(e.ctx, rebalance.AgentConfig{
+				Node: "n0", Engine: "n0" + enginePort, Listener: e.net.Listen("n0" + agentPort), Dial: e.dialer("n0"), Metrics: metrics,
 			})
 			return agent.Close, err
 		},
-		"replications": func(s *site, metrics prometheus.Registerer) (func(context.Context) error, error) {
+		"replications": func(e *testEnv, metrics prometheus.Registerer) (func(context.Context) error, error) {
 			system := actors.NewSystem(actors.Options{})
-			s.t.Cleanup(func() { assert.NoError(s.t, system.Close(context.Background())) })
-			m, err := dcp.Start(s.ctx, dcp.Options{
+			e.t.Cleanup(func() { assert.NoError(e.t, system.Close(context.Background())) })
+			m, err := dcp.Start(e.ctx, dcp.Options{
 				System: system, Bucket: bucket, Consumer: "n0", Metrics: metrics, Endpoints: func(string) (kv.Endpoint, bool) { return kv.Endpoint{}, false },
 			})
 			return m.Stop, err
 		},
-		"system": func(*site, prometheus.Registerer) (func(context.Context) error, error) {
+		"system": func(*testEnv, prometheus.Registerer) (func(context.Context) error, error) {
 			return actors.NewSystem(actors.Options{}).Close, nil
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			onSite(t, false, func(t *testing.T, s *site) {
-				s.startNew("n0")
+			withEnv(t, false, func(t *testing.T, e *testEnv) {
+				e.startNew("n0")
 				metrics := prometheus.NewRegistry()
-				closeOld, err := open(s, metrics)
+				closeOld, err := open(e, metrics)
 				require.NoError(t, err)
-				require.NoError(t, closeOld(s.ctx))
-				closeNew, err := open(s, metrics)
+				require.NoError(t, closeOld(e.ctx))
+				closeNew, err := open(e, metrics)
 				require.NoError(t, err)
-				defer func() { assert.NoError(t, closeNew(s.ctx)) }()
+				defer func() { assert.NoError(t, closeNew(e.ctx)) }()
 				actortest.Elapse(time.Second)
 				before, err := metrics.Gather()
 				require.NoError(t, err)
 
-				ended, cancel := context.WithCancel(s.ctx)
+				ended, cancel := context.WithCancel(e.ctx)
 				cancel()
 				for range 20 { // a select chooses at random
 					if !assert.NoError(t, closeOld(ended)) {

@@ -17,17 +17,17 @@ import (
 
 // An engine that restarts while its manager is away has no bucket, and says so with the same status.
 func TestAMissingBucketIsNotAMissingDocument(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		s.closedProd()
-		connected := s.client("n0")
-		s.requireValue(connected, "prod")
-		for _, m := range s.machines {
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		e.closedProd()
+		connected := e.client("n0")
+		e.requireValue(connected, "prod")
+		for _, m := range e.machines {
 			m.engine.Kill()
 			require.NoError(t, m.engine.Restart())
 		}
-		for _, client := range []*kvclient.Client{connected, s.client("n0")} {
-			_, err := client.Get(s.ctx, "0")
-			for _, err := range []error{err, client.Delete(s.ctx, "0", 0)} {
+		for _, client := range []*kvclient.Client{connected, e.client("n0")} {
+			_, err := client.Get(e.ctx, "0")
+			for _, err := range []error{err, client.Delete(e.ctx, "0", 0)} {
 				assert.NotErrorIs(t, err, mcbp.StatusKeyNotFound)
 				assert.NotErrorAs(t, err, new(*kv.StatusError))
 				assert.ErrorIs(t, err, context.DeadlineExceeded)
@@ -38,9 +38,9 @@ func TestAMissingBucketIsNotAMissingDocument(t *testing.T) {
 }
 
 func TestACloseThatRunsOutOfTimeIsNoCrash(t *testing.T) {
-	onSite(t, true, func(t *testing.T, s *site) {
-		c, agent := s.cluster("n0", "n1"), s.machines["n0"].agent
-		ended, cancel := context.WithCancel(s.ctx)
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		c, agent := e.cluster("n0", "n1"), e.machines["n0"].agent
+		ended, cancel := context.WithCancel(e.ctx)
 		cancel()
 		_, _ = c.Close(ended), agent.Close(ended) // they may or may not have had to wait
 		<-c.Done()
@@ -51,14 +51,14 @@ func TestACloseThatRunsOutOfTimeIsNoCrash(t *testing.T) {
 }
 
 func TestANilArgumentIsAnError(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("n0", "n1")
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("n0", "n1")
 		for _, call := range []func() error{
-			func() error { return c.Backup(s.ctx, nil) },
-			func() error { return c.NodeStats(s.ctx, "n0", bucket, "", nil) },
-			func() error { return store.Restore(s.ctx, nil, s.store) },
-			func() error { return s.client("n0").Do(s.ctx, "key", nil) },
-			func() error { return client.NewSocketClient(t.TempDir()+"/none").Backup(s.ctx, nil) },
+			func() error { return c.Backup(e.ctx, nil) },
+			func() error { return c.NodeStats(e.ctx, "n0", bucket, "", nil) },
+			func() error { return store.Restore(e.ctx, nil, e.store) },
+			func() error { return e.client("n0").Do(e.ctx, "key", nil) },
+			func() error { return client.NewSocketClient(t.TempDir()+"/none").Backup(e.ctx, nil) },
 		} {
 			assert.NotPanics(t, func() { assert.ErrorContains(t, call(), "is nil") })
 		}
@@ -66,12 +66,12 @@ func TestANilArgumentIsAnError(t *testing.T) {
 }
 
 func TestANilOptionIsIgnored(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("n0", "n1")
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("n0", "n1")
 		assert.NotPanics(t, func() {
-			assert.NoError(t, c.Adopt(s.ctx, bucket, nil))
-			assert.NoError(t, c.AddBack(s.ctx, "n1", nil))
-			_, err := c.DeleteBucket(s.ctx, bucket, nil, rebalance.DiscardDocuments())
+			assert.NoError(t, c.Adopt(e.ctx, bucket, nil))
+			assert.NoError(t, c.AddBack(e.ctx, "n1", nil))
+			_, err := c.DeleteBucket(e.ctx, bucket, nil, rebalance.DiscardDocuments())
 			assert.NoError(t, err)
 		})
 	})

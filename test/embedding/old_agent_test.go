@@ -30,43 +30,43 @@ func (c countingOpens) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// The old agent knows its engine by a name that follows the node, and never hears of the move.
+// The old agent knows its engine by a name that follows the node, and never learns of the move.
 func TestAnOldAgentDoesNotReplicateIntoTheNewEngine(t *testing.T) {
 	long.Only(t)
-	onSite(t, true, func(t *testing.T, s *site) {
-		s.startNew("a", "b", "c")
-		old := s.machines["b"]
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		e.startNew("a", "b", "c")
+		old := e.machines["b"]
 		var moved atomic.Bool
 		var dials, opens atomic.Int32
 		dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr != old.Addr || !moved.Load() {
-				return s.dialer("b")(ctx, network, addr)
+				return e.dialer("b")(ctx, network, addr)
 			}
-			conn, err := s.dialer("b")(ctx, network, "elsewhere"+enginePort)
+			conn, err := e.dialer("b")(ctx, network, "elsewhere"+enginePort)
 			if err != nil {
 				return nil, err
 			}
 			dials.Add(1)
 			return countingOpens{conn, &opens}, nil
 		}
-		require.NoError(t, old.agent.Close(s.ctx))
+		require.NoError(t, old.agent.Close(e.ctx))
 		var err error
-		old.agent, err = rebalance.OpenAgent(s.ctx, rebalance.AgentConfig{
-			Node: "b", Engine: old.Addr, Listener: s.net.Listen(old.Agent), Dial: dial, State: filepath.Join(t.TempDir(), "agent"),
+		old.agent, err = rebalance.OpenAgent(e.ctx, rebalance.AgentConfig{
+			Node: "b", Engine: old.Addr, Listener: e.net.Listen(old.Agent), Dial: dial, State: filepath.Join(t.TempDir(), "agent"),
 		})
 		require.NoError(t, err)
-		c := s.open(s.config(s.machines["a"].Node, old.Node, s.machines["c"].Node))
-		require.NoError(t, c.CreateBucket(s.ctx, orders))
-		s.write(s.client("a"), "first")
-		s.await(c, rebalance.Settled)
+		c := e.open(e.config(e.machines["a"].Node, old.Node, e.machines["c"].Node))
+		require.NoError(t, c.CreateBucket(e.ctx, orders))
+		e.write(e.client("a"), "first")
+		e.await(c, rebalance.Settled)
 
-		s.cut("b", "manager", true)
+		e.cut("b", "manager", true)
 		require.NoError(t, old.engine.Close())
 		moved.Store(true)
-		require.NoError(t, c.EditNodes(s.ctx, editsTo(s.clone("b", "elsewhere"))))
+		require.NoError(t, c.EditNodes(e.ctx, editsTo(e.clone("b", "elsewhere"))))
 		actortest.Elapse(time.Minute)
 		assert.NotZero(t, dials.Load())
 		assert.Zero(t, opens.Load())
-		s.requireServes(c)
+		e.requireServes(c)
 	})
 }

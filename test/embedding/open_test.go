@@ -14,80 +14,80 @@ import (
 )
 
 // closedProd leaves a cluster named "prod" in the store, whose engines keep serving documents.
-func (s *site) closedProd() rebalance.Config {
-	config := s.config(s.startNew("n0", "n1")...)
+func (e *testEnv) closedProd() rebalance.Config {
+	config := e.config(e.startNew("n0", "n1")...)
 	config.Name = "prod"
-	c := s.open(config)
-	require.NoError(s.t, c.CreateBucket(s.ctx, orders))
-	s.write(s.client("n0"), "prod")
-	require.NoError(s.t, c.Close(s.ctx))
+	c := e.open(config)
+	require.NoError(e.t, c.CreateBucket(e.ctx, orders))
+	e.write(e.client("n0"), "prod")
+	require.NoError(e.t, c.Close(e.ctx))
 	return config
 }
 
-func (s *site) openError(config rebalance.Config) error {
-	c, err := rebalance.Open(s.ctx, config)
+func (e *testEnv) openError(config rebalance.Config) error {
+	c, err := rebalance.Open(e.ctx, config)
 	if err == nil {
-		require.NoError(s.t, c.Close(s.ctx))
+		require.NoError(e.t, c.Close(e.ctx))
 	}
 	return err
 }
 
 func TestOpenRefusesTheStoreOfAnotherCluster(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		s.closedProd()
-		before, staging := s.stored(), s.config(rebalance.Node{Name: "n0", Addr: "staging" + enginePort})
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		e.closedProd()
+		before, staging := e.storeEntries(), e.config(rebalance.Node{Name: "n0", Addr: "staging" + enginePort})
 		staging.Name = "staging"
-		require.ErrorContains(t, s.openError(staging), `that cluster is named "prod"`)
-		assert.Equal(t, before, s.stored())
+		require.ErrorContains(t, e.openError(staging), `that cluster is named "prod"`)
+		assert.Equal(t, before, e.storeEntries())
 	})
 }
 
 func TestOpenRefusesANewAddressWhileTheOldEngineAnswers(t *testing.T) {
-	withAndWithoutAgents(t, func(t *testing.T, s *site) {
-		prod := s.closedProd()
-		err := s.openError(s.config(prod.Nodes[0], s.start("n1", "elsewhere", t.TempDir()).Node))
+	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
+		prod := e.closedProd()
+		err := e.openError(e.config(prod.Nodes[0], e.start("n1", "elsewhere", t.TempDir()).Node))
 		require.ErrorAs(t, err, new(*rebalance.AnotherEngineError))
-		assert.Equal(t, prod.Nodes, s.open(s.config()).Nodes())
-		s.requireValue(s.client("n0"), "prod")
+		assert.Equal(t, prod.Nodes, e.open(e.config()).Nodes())
+		e.requireValue(e.client("n0"), "prod")
 	})
 }
 
 func TestAClusterIsRenamedAndThenGetsNewAddresses(t *testing.T) {
 	long.Only(t)
-	withAndWithoutAgents(t, func(t *testing.T, s *site) {
-		config := s.closedProd()
+	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
+		config := e.closedProd()
 		config.Name = "live"
-		require.NoError(t, s.openError(config))
-		config.Nodes = []rebalance.Node{s.move("n0", "new0").Node, s.move("n1", "new1").Node}
-		assert.Equal(t, config.Nodes, s.open(config).Nodes())
-		s.requireValue(s.client("n0"), "prod")
+		require.NoError(t, e.openError(config))
+		config.Nodes = []rebalance.Node{e.move("n0", "new0").Node, e.move("n1", "new1").Node}
+		assert.Equal(t, config.Nodes, e.open(config).Nodes())
+		e.requireValue(e.client("n0"), "prod")
 	})
 }
 
 func TestAStandbysOutdatedNodesAreIgnored(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		nodes := s.startNew("n0", "n1")
-		config := s.config(nodes...)
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		nodes := e.startNew("n0", "n1")
+		config := e.config(nodes...)
 		config.NodesOnlySeed = true
-		leader := s.open(config)
-		require.NoError(t, leader.CreateBucket(s.ctx, orders))
-		require.NoError(t, leader.Close(s.ctx))
+		leader := e.open(config)
+		require.NoError(t, leader.CreateBucket(e.ctx, orders))
+		require.NoError(t, leader.Close(e.ctx))
 
 		config.Nodes = []rebalance.Node{{Name: "n0", Addr: "former" + enginePort}, {Name: "removed", Addr: "removed" + enginePort}}
-		standby := s.open(config)
-		_, err := standby.Reconfigure(s.ctx, config)
+		standby := e.open(config)
+		_, err := standby.Reconfigure(e.ctx, config)
 		require.NoError(t, err)
 		assert.Equal(t, nodes, standby.Nodes())
 	})
 }
 
 func TestOpenAcceptsAnotherAddressOfTheSameEngine(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		config := s.closedProd()
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		config := e.closedProd()
 		config.Nodes[1].Addr = "alias.n1" + enginePort
 		config.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
-			return s.dialer("manager")(ctx, network, strings.TrimPrefix(addr, "alias."))
+			return e.dialer("manager")(ctx, network, strings.TrimPrefix(addr, "alias."))
 		}
-		assert.Equal(t, config.Nodes, s.open(config).Nodes())
+		assert.Equal(t, config.Nodes, e.open(config).Nodes())
 	})
 }

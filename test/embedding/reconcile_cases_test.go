@@ -26,17 +26,17 @@ func withProgram(t *testing.T, test func(t *testing.T, p *program)) {
 	withAndWithoutAgents(t, programTest(test))
 }
 
-func programTest(test func(t *testing.T, p *program)) func(*testing.T, *site) {
-	return func(t *testing.T, s *site) {
-		p := &program{site: s, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return s.log }))}
+func programTest(test func(t *testing.T, p *program)) func(*testing.T, *testEnv) {
+	return func(t *testing.T, e *testEnv) {
+		p := &program{testEnv: e, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return e.log }))}
 		defer p.system.Shutdown()
-		p.run(s.startNew("a", "b", "c")...)
+		p.run(e.startNew("a", "b", "c")...)
 		defer p.exit()
-		require.NoError(t, p.manager.CreateBucket(s.ctx, orders))
-		client := s.client("a")
-		s.write(client, "start")
+		require.NoError(t, p.manager.CreateBucket(e.ctx, orders))
+		client := e.client("a")
+		e.write(client, "start")
 		client.Close()
-		s.await(p.manager, rebalance.Settled)
+		e.await(p.manager, rebalance.Settled)
 		test(t, p)
 	}
 }
@@ -44,13 +44,13 @@ func programTest(test func(t *testing.T, p *program)) func(*testing.T, *site) {
 // requireStuck checks that the cluster doesn't converge within 35 s.
 func (p *program) requireStuck(names ...string) {
 	p.t.Helper()
-	_, err := p.system.Root.RequestFuture(p.reconciler, p.wanted(names...), 35*time.Second).Result()
+	_, err := p.system.Root.RequestFuture(p.reconciler, p.wantNodes(names...), 35*time.Second).Result()
 	require.ErrorIs(p.t, err, actor.ErrTimeout)
 }
 
 func (p *program) loss(names ...string) error {
 	p.t.Helper()
-	result, err := p.manager.Reconcile(p.ctx, p.wanted(names...))
+	result, err := p.manager.Reconcile(p.ctx, p.wantNodes(names...))
 	require.NoError(p.t, err)
 	return result.Loss
 }
@@ -78,7 +78,7 @@ func TestReconcileFollowsTheNodesThatStillHaveTheirDisks(t *testing.T) {
 		p.start("b", "b2", p.machines["b"].disk)
 		p.start("c", "c2", t.TempDir())
 		p.requireStuck("a", "b", "c")
-		require.Subset(t, p.manager.Nodes(), p.wanted("a", "b"))
+		require.Subset(t, p.manager.Nodes(), p.wantNodes("a", "b"))
 
 		// The others have restarted, so nothing shows that they have all of c's writes.
 		require.ErrorAs(t, p.loss("a", "b", "c"), new(*rebalance.UnsafeFailover))
@@ -93,7 +93,7 @@ func TestReconcileDisplacesADeadNodeWhoseAddressIsTaken(t *testing.T) {
 		p.stop(p.machines["a"])
 		p.start("a", "c", p.machines["a"].disk)
 		p.requireStuck("a", "b")
-		require.Subset(t, p.manager.Nodes(), p.wanted("a", "b"))
+		require.Subset(t, p.manager.Nodes(), p.wantNodes("a", "b"))
 		require.ErrorAs(t, p.loss("a", "b"), new(*rebalance.UnsafeFailover))
 		p.start("c", "c2", p.machines["c"].disk)
 		p.converge("start", "c is back", "a", "b", "c")
@@ -103,13 +103,13 @@ func TestReconcileDisplacesADeadNodeWhoseAddressIsTaken(t *testing.T) {
 // Without agents, the new engines pass for b and c with empty disks, so vbuckets are recreated empty.
 func TestReconcileKeepsNodesWhoseAddressesHaveEmptyEngines(t *testing.T) {
 	long.Only(t)
-	onSite(t, false, programTest(func(t *testing.T, p *program) {
+	withEnv(t, false, programTest(func(t *testing.T, p *program) {
 		p.stop(p.machines["b"])
 		p.stop(p.machines["c"])
 		p.start("d", "b", t.TempDir())
 		p.start("e", "c", t.TempDir())
 		p.requireStuck("a", "d", "e")
-		require.Subset(t, p.manager.Nodes(), p.wanted("b", "c"))
+		require.Subset(t, p.manager.Nodes(), p.wantNodes("b", "c"))
 		require.ErrorContains(t, p.loss("a", "d", "e"), "b may have writes")
 	}))
 }
@@ -260,11 +260,11 @@ func TestReconcileWaitsDuringMaintenance(t *testing.T) {
 }
 
 func TestReconcileRefusesAnInvalidList(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		c := s.cluster("a", "b")
-		a := s.machines["a"].Node
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		c := e.cluster("a", "b")
+		a := e.machines["a"].Node
 		for _, wanted := range []Want{nil, {a, a}, {a, {Name: "c", Addr: a.Addr}}, {a, {Name: "c"}}, {a, {Name: "c d", Addr: "c:1"}}} {
-			_, err := c.Reconcile(s.ctx, wanted)
+			_, err := c.Reconcile(e.ctx, wanted)
 			assert.ErrorIs(t, err, rebalance.ErrInvalidSetting, "%v", wanted)
 		}
 	})
@@ -272,7 +272,7 @@ func TestReconcileRefusesAnInvalidList(t *testing.T) {
 
 func TestReconcileKeepsANodeThatABucketWaitsFor(t *testing.T) {
 	long.Only(t)
-	onSite(t, true, programTest(func(t *testing.T, p *program) {
+	withEnv(t, true, programTest(func(t *testing.T, p *program) {
 		require.NoError(t, p.manager.CreateBucket(p.ctx, rebalance.BucketConfig{Name: "unreplicated", VBuckets: 3}))
 		require.NoError(t, p.manager.SetAutoFailover(p.ctx, rebalance.AutoFailoverSettings{Mode: rebalance.AutoFailoverOn, After: 1}))
 		p.await(p.manager, rebalance.Settled)

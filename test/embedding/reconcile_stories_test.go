@@ -31,8 +31,8 @@ func TestRandomStoriesConverge(t *testing.T) {
 	for i := range *stories {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			onSite(t, seed%2 == 0, func(_ *testing.T, site *site) {
-				s := beginStory(site, seed)
+			withEnv(t, seed%2 == 0, func(_ *testing.T, env *testEnv) {
+				s := beginStory(env, seed)
 				defer func() { s.stopManager() }()
 				for range 3 + s.random.IntN(5) {
 					s.writeSome()
@@ -47,7 +47,7 @@ func TestRandomStoriesConverge(t *testing.T) {
 }
 
 type story struct {
-	*site
+	*testEnv
 	random      *rand.Rand
 	failing     *failingStore
 	manager     *rebalance.Cluster
@@ -70,8 +70,8 @@ type story struct {
 
 func pick[T any](random *rand.Rand, from ...T) T { return from[random.IntN(len(from))] }
 
-func beginStory(site *site, seed uint64) *story {
-	s := &story{site: site, random: rand.New(rand.NewPCG(seed, 0)), failing: &failingStore{Store: site.store}, running: map[string]*machine{}}
+func beginStory(env *testEnv, seed uint64) *story {
+	s := &story{testEnv: env, random: rand.New(rand.NewPCG(seed, 0)), failing: &failingStore{Store: env.store}, running: map[string]*machine{}}
 	for range 3 {
 		s.wantAnother()
 	}

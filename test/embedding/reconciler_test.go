@@ -16,7 +16,7 @@ import (
 
 // program is a manager with a reconciler.
 type program struct {
-	*site
+	*testEnv
 	system     *actor.ActorSystem
 	manager    *rebalance.Cluster
 	reconciler *actor.PID
@@ -34,7 +34,7 @@ func (p *program) exit() {
 	assert.NoError(p.t, p.system.Root.StopFuture(p.reconciler).Wait())
 }
 
-func (p *program) wanted(names ...string) (want Want) {
+func (p *program) wantNodes(names ...string) (want Want) {
 	for _, name := range names {
 		want = append(want, p.machines[name].Node)
 	}
@@ -45,7 +45,7 @@ func (p *program) wanted(names ...string) (want Want) {
 func (p *program) converge(last, step string, names ...string) {
 	p.t.Helper()
 	p.log.Warn("test_step", "step", step)
-	want := p.wanted(names...)
+	want := p.wantNodes(names...)
 	response, err := p.system.Root.RequestFuture(p.reconciler, want, 5*time.Minute).Result()
 	require.NoError(p.t, err, step)
 	require.Equal(p.t, Converged{}, response)
@@ -64,30 +64,30 @@ func (p *program) converge(last, step string, names ...string) {
 
 func TestTheReconcilerConverges(t *testing.T) {
 	long.Only(t)
-	withAndWithoutAgents(t, func(t *testing.T, s *site) {
-		p := &program{site: s, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return s.log }))}
+	withAndWithoutAgents(t, func(t *testing.T, e *testEnv) {
+		p := &program{testEnv: e, system: actor.NewActorSystem(actor.WithLoggerFactory(func(*actor.ActorSystem) *slog.Logger { return e.log }))}
 		defer p.system.Shutdown()
-		p.run(s.startNew("a", "b")...)
+		p.run(e.startNew("a", "b")...)
 		defer p.exit()
-		require.NoError(t, p.manager.CreateBucket(s.ctx, orders))
+		require.NoError(t, p.manager.CreateBucket(e.ctx, orders))
 		p.converge("", "start", "a", "b")
 
-		s.startNew("c", "d")
-		s.earlyEnd.Arm()
+		e.startNew("c", "d")
+		e.earlyEnd.Arm()
 		p.converge("start", "scale up", "a", "b", "c", "d")
-		reports, err := p.manager.Reports(s.ctx)
+		reports, err := p.manager.Reports(e.ctx)
 		require.NoError(t, err)
 		require.Len(t, reports, 2)
 		require.ErrorAs(t, reports[1].Err, new(*dcp.UnexpectedStreamEnd))
 
 		// The manager exits during the rebalance that removes a.
 		events := p.manager.Events().Subscribe(1000)
-		p.system.Root.Send(p.reconciler, p.wanted("b", "c", "d"))
+		p.system.Root.Send(p.reconciler, p.wantNodes("b", "c", "d"))
 		for moving := false; !moving; {
 			select {
 			case event := <-events.C():
 				_, moving = event.(rebalance.MoveStarted)
-			case <-s.ctx.Done():
+			case <-e.ctx.Done():
 				require.Fail(t, "no vbucket moves")
 			}
 		}
@@ -95,24 +95,24 @@ func TestTheReconcilerConverges(t *testing.T) {
 		p.run()
 		p.converge("scale up", "scale down", "b", "c", "d")
 
-		s.stop(s.machines["b"])
-		s.start("b", "b", t.TempDir())
+		e.stop(e.machines["b"])
+		e.start("b", "b", t.TempDir())
 		p.converge("scale down", "an empty disk", "b", "c", "d")
 
-		s.cut("b", everybody, true)
-		s.stop(s.machines["b"])
-		s.start("b", "b2", t.TempDir())
+		e.cut("b", everybody, true)
+		e.stop(e.machines["b"])
+		e.start("b", "b2", t.TempDir())
 		p.converge("an empty disk", "an empty disk at a new address", "b", "c", "d")
 
-		s.move("c", "c2")
+		e.move("c", "c2")
 		p.converge("an empty disk at a new address", "one new address", "b", "c", "d")
 
 		for _, name := range []string{"b", "c", "d"} {
-			s.move(name, name+"3")
+			e.move(name, name+"3")
 		}
 		p.converge("one new address", "all addresses new", "b", "c", "d")
 
-		s.cut("d3", everybody, true)
+		e.cut("d3", everybody, true)
 		p.converge("all addresses new", "a dead node leaves", "b", "c")
 	})
 }

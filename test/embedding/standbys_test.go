@@ -34,24 +34,24 @@ func (s *sharedStore) Close() error {
 	return nil
 }
 
-func (s *site) shareStore(standby store.Standby) *sharedStore {
-	shared := &sharedStore{Store: s.store}
+func (e *testEnv) shareStore(standby store.Standby) *sharedStore {
+	shared := &sharedStore{Store: e.store}
 	shared.standby.Store(&standby)
-	s.store = shared
+	e.store = shared
 	return shared
 }
 
 func TestALeaderThatIsCutOffStepsDownForAFitStandby(t *testing.T) {
-	onSite(t, true, func(t *testing.T, s *site) {
-		shared := s.shareStore(store.Standby{Name: "m2"})
-		leader := s.cluster("n0", "n1")
-		s.write(s.client("n0"), "before")
-		s.cut("manager", "n0", true)
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		shared := e.shareStore(store.Standby{Name: "m2"})
+		leader := e.cluster("n0", "n1")
+		e.write(e.client("n0"), "before")
+		e.cut("manager", "n0", true)
 		actortest.Elapse(time.Minute)
 		require.NoError(t, leader.Err(), "it still reaches one agent")
 
 		shared.standby.Store(&store.Standby{Name: "m2", Unfit: "its certificate has expired"})
-		s.cut("manager", "n1", true)
+		e.cut("manager", "n1", true)
 		actortest.Elapse(time.Minute)
 		require.NoError(t, leader.Err(), "no manager would do better")
 
@@ -60,40 +60,40 @@ func TestALeaderThatIsCutOffStepsDownForAFitStandby(t *testing.T) {
 		require.ErrorContains(t, leader.Err(), "has not reached any agent for 10s")
 		require.True(t, shared.released.Load())
 
-		config := s.config()
-		config.Dial = s.dialer("m2")
-		require.NoError(t, s.open(config).Await(s.ctx, rebalance.Healthy))
-		s.requireValue(s.client("n0"), "before")
+		config := e.config()
+		config.Dial = e.dialer("m2")
+		require.NoError(t, e.open(config).Await(e.ctx, rebalance.Healthy))
+		e.requireValue(e.client("n0"), "before")
 	})
 }
 
 func TestABucketThatWouldLockAStandbyOutIsRefused(t *testing.T) {
-	onSite(t, true, func(t *testing.T, s *site) {
-		shared := s.shareStore(store.Standby{Name: "m2", BucketKinds: true})
-		c, cache := s.cluster("n0", "n1"), rebalance.BucketConfig{Name: "cache", VBuckets: 2, Kind: rebalance.Ephemeral}
-		require.NoError(t, c.CreateBucket(s.ctx, cache))
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		shared := e.shareStore(store.Standby{Name: "m2", BucketKinds: true})
+		c, cache := e.cluster("n0", "n1"), rebalance.BucketConfig{Name: "cache", VBuckets: 2, Kind: rebalance.Ephemeral}
+		require.NoError(t, c.CreateBucket(e.ctx, cache))
 
 		shared.standby.Store(&store.Standby{Name: "old"})
-		require.ErrorIs(t, c.CreateBucket(s.ctx, cache), store.ErrConflict)
+		require.ErrorIs(t, c.CreateBucket(e.ctx, cache), store.ErrConflict)
 		for _, b := range []rebalance.BucketConfig{{Name: "a", VBuckets: 2, Kind: rebalance.Ephemeral}, {Name: "b", VBuckets: 2, Backend: "magma"}} {
-			assert.ErrorContains(t, c.CreateBucket(s.ctx, b), "until Shearpin is upgraded on the standby old")
+			assert.ErrorContains(t, c.CreateBucket(e.ctx, b), "until Shearpin is upgraded on the standby old")
 		}
-		assert.NoError(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2}))
+		assert.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: "c", VBuckets: 2}))
 	})
 }
 
 func TestSettingsThatWouldLockAStandbyOutAreRefused(t *testing.T) {
-	onSite(t, true, func(t *testing.T, s *site) {
-		shared := s.shareStore(store.Standby{Name: "old", BucketKinds: true})
-		c, limited := s.cluster("n0", "n1"), rebalance.BucketSettings{MaxTTL: "1h"}
+	withEnv(t, true, func(t *testing.T, e *testEnv) {
+		shared := e.shareStore(store.Standby{Name: "old", BucketKinds: true})
+		c, limited := e.cluster("n0", "n1"), rebalance.BucketSettings{MaxTTL: "1h"}
 		const refusal = "until Shearpin is upgraded on the standby old"
-		require.ErrorContains(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "a", VBuckets: 2, BucketSettings: limited}), refusal)
-		require.NoError(t, c.CreateBucket(s.ctx, rebalance.BucketConfig{Name: "a", VBuckets: 2}))
-		_, err := c.EditBucket(s.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
+		require.ErrorContains(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: "a", VBuckets: 2, BucketSettings: limited}), refusal)
+		require.NoError(t, c.CreateBucket(e.ctx, rebalance.BucketConfig{Name: "a", VBuckets: 2}))
+		_, err := c.EditBucket(e.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
 		require.ErrorContains(t, err, refusal)
 
 		shared.standby.Store(&store.Standby{Name: "new", BucketKinds: true, BucketSettings: true})
-		change, err := c.EditBucket(s.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
+		change, err := c.EditBucket(e.ctx, "a", rebalance.BucketEdit{BucketSettings: limited})
 		require.NoError(t, err)
 		assert.Zero(t, change, "both agents have made the change")
 	})

@@ -35,40 +35,40 @@ func (d *interruptingDisk) Commit(changes []store.Change) error {
 }
 
 // interruptCommits replaces the store. The result makes contexts that end during the next write of key.
-func (s *site) interruptCommits(key string) func() context.Context {
+func (e *testEnv) interruptCommits(key string) func() context.Context {
 	disk := &interruptingDisk{key: key}
 	kept, err := store.New(disk)
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { assert.NoError(s.t, kept.Close()) })
-	s.store = kept
+	require.NoError(e.t, err)
+	e.t.Cleanup(func() { assert.NoError(e.t, kept.Close()) })
+	e.store = kept
 	return func() context.Context {
-		ctx, cancel := context.WithCancel(s.ctx)
+		ctx, cancel := context.WithCancel(e.ctx)
 		disk.cancel.Store(&cancel)
 		return ctx
 	}
 }
 
 func TestAnAddNodeThatEndsDuringItsCommitAddsNothing(t *testing.T) {
-	onSite(t, false, func(t *testing.T, s *site) {
-		interrupted := s.interruptCommits("cluster")
-		c, node := s.cluster("n0", "n1"), s.startNew("n2")[0]
+	withEnv(t, false, func(t *testing.T, e *testEnv) {
+		interrupted := e.interruptCommits("cluster")
+		c, node := e.cluster("n0", "n1"), e.startNew("n2")[0]
 		require.ErrorIs(t, c.AddNode(interrupted(), node), context.Canceled)
 		synctest.Wait()
-		brief, cancel := context.WithTimeout(s.ctx, time.Millisecond)
+		brief, cancel := context.WithTimeout(e.ctx, time.Millisecond)
 		defer cancel()
 		_, err := c.Members(brief)
 		require.NoError(t, err, "a read doesn't wait until the write is settled")
 
 		actortest.Elapse(2 * time.Second)
-		status, err := c.Status(s.ctx)
+		status, err := c.Status(e.ctx)
 		require.NoError(t, err)
 		assert.Len(t, status.Members, 2)
 		assert.Len(t, status.Nodes, 2)
-		stored, _, err := s.store.Get(s.ctx, "cluster")
+		stored, _, err := e.store.Get(e.ctx, "cluster")
 		require.NoError(t, err)
 		assert.NotContains(t, string(stored), node.Addr)
 
-		require.NoError(t, c.AddNode(s.ctx, node))
+		require.NoError(t, c.AddNode(e.ctx, node))
 		assert.Len(t, c.Nodes(), 3)
 	})
 }
@@ -76,18 +76,18 @@ func TestAnAddNodeThatEndsDuringItsCommitAddsNothing(t *testing.T) {
 func TestTheNextManagerFindsNoMaintenanceWindowThatFailedToStart(t *testing.T) {
 	for name, killed := range map[string]bool{"closed": false, "killed after EndMaintenance": true} {
 		t.Run(name, func(t *testing.T) {
-			onSite(t, false, func(t *testing.T, s *site) {
-				interrupted := s.interruptCommits("maintenance")
-				c, ctx := s.cluster("n0", "n1"), interrupted()
+			withEnv(t, false, func(t *testing.T, e *testEnv) {
+				interrupted := e.interruptCommits("maintenance")
+				c, ctx := e.cluster("n0", "n1"), interrupted()
 				_, err := c.StartMaintenance(ctx, time.Hour, "")
 				require.ErrorIs(t, err, context.Canceled)
 				if killed {
-					require.NoError(t, c.EndMaintenance(s.ctx))
+					require.NoError(t, c.EndMaintenance(e.ctx))
 					_ = c.Close(ctx) // it may or may not have had to wait
 				}
-				require.NoError(t, c.Close(s.ctx))
+				require.NoError(t, c.Close(e.ctx))
 				actortest.Elapse(2 * time.Second)
-				assert.Nil(t, s.open(s.config()).Maintenance())
+				assert.Nil(t, e.open(e.config()).Maintenance())
 			})
 		})
 	}

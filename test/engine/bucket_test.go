@@ -14,9 +14,9 @@ import (
 func TestABucketIsCreatedOnce(t *testing.T) {
 	b := createBucket(t)
 	assert.ErrorIs(t, b.CreateBucket(t.Context(), b.name, b.config), mcbp.StatusKeyExists)
-	there, err := b.Buckets(t.Context())
+	present, err := b.Buckets(t.Context())
 	require.NoError(t, err)
-	assert.Contains(t, there, b.name)
+	assert.Contains(t, present, b.name)
 	details, err := b.BucketDetails(t.Context(), b.name)
 	require.NoError(t, err)
 	assert.Equal(t, kv.BucketReady, details.State)

@@ -135,11 +135,11 @@ func TestADroppedCollectionIsGone(t *testing.T) {
 		require.Equal(t, mcbp.StatusSuccess, client.put(3, collection, "k"))
 	}
 	require.NoError(t, b.SetManifest(t.Context(), manifest(2, "orders:8")))
-	look := func() []mcbp.Status {
+	poll := func() []mcbp.Status {
 		return []mcbp.Status{client.has(3, 0, "k"), client.has(3, orders, "k"), client.has(3, carts, "k")}
 	}
 	want := []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusSuccess, mcbp.StatusUnknownCollection}
-	assert.Equal(t, want, look())
+	assert.Equal(t, want, poll())
 	assert.Equal(t, mcbp.StatusUnknownCollection, client.put(3, carts, "k"))
 	b.node.mustBeOurs(t)
 	info, err := b.VBucketSeqno(t.Context(), 3)
@@ -149,7 +149,7 @@ func TestADroppedCollectionIsGone(t *testing.T) {
 	b.create()
 	b.admit()
 	client = greeted(b, mcbp.FeatureXerror, mcbp.FeatureCollections)
-	assert.Equal(t, want, look())
+	assert.Equal(t, want, poll())
 }
 
 // A collection can limit how long its documents live.

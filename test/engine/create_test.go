@@ -56,7 +56,7 @@ func TestASettingIsHonouredOrRefused(t *testing.T) {
 	meta, err := b.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpGetMeta, VBucket: 3, Key: []byte("k1")})
 	require.NoError(t, err)
 	expiry := time.Unix(int64(binary.BigEndian.Uint32(meta.Extras()[8:])), 0)
-	assert.WithinDuration(t, time.Now().Add(10000*time.Second), expiry, patience)
+	assert.WithinDuration(t, time.Now().Add(10000*time.Second), expiry, testTimeout)
 
 	for size, want := range map[int]mcbp.Status{900: mcbp.StatusSuccess, 1100: mcbp.StatusTooBig} {
 		answer, err := b.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 3, Key: []byte("k2"), Extras: make([]byte, 8), Value: make([]byte, size)})
@@ -83,9 +83,9 @@ func TestABucketHasAtMost65535VBuckets(t *testing.T) {
 	defer func() { _ = admin.Close() }()
 	name := newName()
 	assert.ErrorIs(t, admin.CreateBucket(t.Context(), name, bucketConfig(name, 1<<16, "persistent")), mcbp.StatusNotStored)
-	there, err := admin.Buckets(t.Context())
+	present, err := admin.Buckets(t.Context())
 	require.NoError(t, err)
-	assert.NotContains(t, there, name)
+	assert.NotContains(t, present, name)
 }
 
 // accepts65536VBuckets shows that 7.6 doesn't check the limit, so the manager must. The engine then spins until it is killed, because its loops

@@ -69,7 +69,7 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 	var (
 		process *exec.Cmd
 		exited  chan struct{}
-		said    bytes.Buffer
+		output  bytes.Buffer
 	)
 	endBy := func(signal os.Signal) func() error {
 		return func() error {
@@ -84,8 +84,8 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 			return err
 		}
 		process = exec.Command(prepared.Command[0], prepared.Command[1:]...)
-		said.Reset()
-		process.Stdout, process.Stderr = &said, &said
+		output.Reset()
+		process.Stdout, process.Stderr = &output, &output
 		if err := process.Start(); err != nil {
 			return err
 		}
@@ -94,17 +94,17 @@ func startDaemon(dir, name string, settings map[string]any) (*node, error) {
 			defer close(exited)
 			_ = process.Wait() // either we killed it, or its output explains the exit
 		}()
-		for deadline := time.Now().Add(patience); ; {
+		for deadline := time.Now().Add(testTimeout); ; {
 			if info, err := os.Stat(prepared.Ready); err == nil && info.Size() > 0 {
 				return nil
 			}
 			select {
 			case <-exited:
-				return fmt.Errorf("%s ended at once: %s", *program, said.String())
+				return fmt.Errorf("%s ended at once: %s", *program, output.String())
 			case <-time.After(10 * time.Millisecond):
 			}
 			if time.Now().After(deadline) {
-				return errors.Join(fmt.Errorf("%s does not listen after %v", *program, patience), kill())
+				return errors.Join(fmt.Errorf("%s does not listen after %v", *program, testTimeout), kill())
 			}
 		}
 	}

@@ -60,9 +60,9 @@ func (b *bucket) copyFrom(source *bucket) uint64 {
 	require.NoError(b.t, err)
 	require.Equal(b.t, kv.SnapshotAvailable, b.download(source.node.endpoint).Status)
 	require.NoError(b.t, b.LoadSnapshot(b.t.Context(), 3))
-	is, err := b.VBucketSeqno(b.t.Context(), 3)
+	info, err := b.VBucketSeqno(b.t.Context(), 3)
 	require.NoError(b.t, err)
-	return is.High
+	return info.High
 }
 
 func TestDocumentsThatCameAsFilesAreOnlyFoundWithFullEviction(t *testing.T) {

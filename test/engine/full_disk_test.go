@@ -34,8 +34,8 @@ func startOnSmallDisk(t *testing.T) (n *node, fill func() (makeRoom func())) {
 	needs.That(t, os.Geteuid() == 0, "root, to mount a small file system")
 	data := filepath.Join(dir, "small", "full") // the bucket's folder
 	require.NoError(t, os.MkdirAll(data, 0o700))
-	said, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", data).CombinedOutput()
-	require.NoError(t, err, "%s", said)
+	output, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", data).CombinedOutput()
+	require.NoError(t, err, "%s", output)
 	t.Cleanup(func() { assert.NoError(t, exec.Command("umount", "--lazy", data).Run()) })
 	n, err = startDaemon(dir, "small", nil)
 	require.NoError(t, err)

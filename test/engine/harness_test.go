@@ -26,8 +26,8 @@ var (
 	user      = flag.String("user", "", "the account on -endpoints; its password is in SHEARPIN_PASSWORD")
 )
 
-// patience is the timeout for things that a working node does in milliseconds.
-const patience = 60 * time.Second
+// testTimeout is the timeout for things that a working node does in milliseconds.
+const testTimeout = 60 * time.Second
 
 // node is an engine under test.
 type node struct {
@@ -171,7 +171,7 @@ func createOn(t *testing.T, n *node) *bucket {
 	return createConfigured(t, n, name, bucketConfig(name, 16, "persistent"))
 }
 
-// serve makes vbucket 3 active, and lets clients in.
+// serve makes vbucket 3 active, and admits clients.
 func (b *bucket) serve() {
 	b.become(3, mcbp.VBucketActive)
 	b.admit()
@@ -299,7 +299,7 @@ func connect(t *testing.T, ep kv.Endpoint, bucket string) (client *kv.Client) {
 
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	limit := time.NewTimer(patience)
+	limit := time.NewTimer(testTimeout)
 	defer limit.Stop()
 	pause := time.NewTicker(10 * time.Millisecond)
 	defer pause.Stop()
@@ -307,7 +307,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-pause.C:
 		case <-limit.C:
-			require.FailNow(t, "not within "+patience.String(), what)
+			require.FailNow(t, "not within "+testTimeout.String(), what)
 		}
 	}
 }

@@ -18,10 +18,10 @@ import (
 
 // bare returns an authenticated connection without a HELLO.
 func bare(t *testing.T, ep kv.Endpoint) *peer {
-	conn, err := (&net.Dialer{Timeout: patience}).DialContext(t.Context(), "tcp", ep.Addr)
+	conn, err := (&net.Dialer{Timeout: testTimeout}).DialContext(t.Context(), "tcp", ep.Addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = conn.Close() })
-	require.NoError(t, conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(t, conn.SetDeadline(time.Now().Add(testTimeout)))
 	p := &peer{t, conn, bufio.NewReader(conn)}
 	if ep.Credentials.User != "" {
 		p.login(ep.Credentials)
@@ -61,11 +61,11 @@ func TestARefusalBeforeHelloEndsTheConnection(t *testing.T) {
 	f, err := silent.read()
 	assert.Error(t, err, "%v", f)
 
-	told := bare(t, weak)
-	require.Equal(t, mcbp.StatusSuccess, told.ask(hello(mcbp.FeatureXerror)))
-	require.Equal(t, mcbp.StatusSuccess, told.ask(choose))
-	told.send(open.Append(nil))
-	assert.Equal(t, mcbp.StatusNoAccess, told.until(mcbp.OpDCPOpen, true).Status())
+	reported := bare(t, weak)
+	require.Equal(t, mcbp.StatusSuccess, reported.ask(hello(mcbp.FeatureXerror)))
+	require.Equal(t, mcbp.StatusSuccess, reported.ask(choose))
+	reported.send(open.Append(nil))
+	assert.Equal(t, mcbp.StatusNoAccess, reported.until(mcbp.OpDCPOpen, true).Status())
 }
 
 // A node has the features that it grants in HELLO: the capabilities in the published map are derived from them.

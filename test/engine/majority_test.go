@@ -31,8 +31,8 @@ func (b *bucket) replica(vb uint16, name string) *peer {
 	return p
 }
 
-// prepared waits for a replica's next prepare, and returns its seqno.
-func (p *peer) prepared() uint64 {
+// awaitPrepare waits for a replica's next prepare, and returns its seqno.
+func (p *peer) awaitPrepare() uint64 {
 	prepare, err := mcbp.ParsePrepare(p.until(mcbp.OpDCPPrepare, false))
 	require.NoError(p.t, err)
 	return prepare.BySeqno
@@ -60,7 +60,7 @@ func durably(op mcbp.Opcode, vb uint16, key string, timeout time.Duration) *mcbp
 // beginDurably sends a durable change, and returns its client once it is prepared.
 func (b *bucket) beginDurably(op mcbp.Opcode, vb uint16, key string) *peer {
 	before, client := b.copyOf(vb).HighSeqno, durableClient(b)
-	client.send(durably(op, vb, key, patience).Frame())
+	client.send(durably(op, vb, key, testTimeout).Frame())
 	eventually(b.t, "the change is prepared", func() bool { return b.copyOf(vb).HighSeqno > before })
 	return client
 }
@@ -95,14 +95,14 @@ func TestADurableWriteNeedsAMajorityOfEachChain(t *testing.T) {
 			write := func(timeout time.Duration) mcbp.Status {
 				client.send(durably(mcbp.OpSet, 3, "k", timeout).Frame())
 				for _, replica := range replicas {
-					replica.confirm(3, replica.prepared())
+					replica.confirm(3, replica.awaitPrepare())
 				}
 				return client.until(mcbp.OpSet, true).Status()
 			}
 			assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, write(50*time.Millisecond))
-			last.prepared()
+			last.awaitPrepare()
 			replicas = append(replicas, last)
-			assert.Equal(t, mcbp.StatusSuccess, write(patience))
+			assert.Equal(t, mcbp.StatusSuccess, write(testTimeout))
 		})
 	}
 }
@@ -120,7 +120,7 @@ func TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite(t *testing.T) {
 	b.chain(3, b.node.name, "b")
 	replica := b.replica(3, "b")
 	client := b.beginDurably(mcbp.OpSet, 3, "first")
-	replica.confirm(3, replica.prepared())
+	replica.confirm(3, replica.awaitPrepare())
 	require.Equal(t, mcbp.StatusSuccess, client.until(mcbp.OpSet, true).Status())
 	require.NoError(t, replica.conn.Close())
 	assert.Equal(t, mcbp.StatusSyncWriteAmbiguous, client.answer(durably(mcbp.OpSet, 3, "second", 50*time.Millisecond)).Status())
@@ -135,8 +135,8 @@ func (p *peer) prepare(stream mcbp.StreamRequest, seqno uint64) {
 	p.send(prepare.Append(nil))
 }
 
-// confirmed waits for the node's consumer to confirm prepares, and returns the seqno.
-func (p *peer) confirmed() uint64 {
+// awaitAck waits for the node's consumer to confirm prepares, and returns the seqno.
+func (p *peer) awaitAck() uint64 {
 	f := p.until(mcbp.OpDCPSeqnoAcknowledged, false)
 	return binary.BigEndian.Uint64(f.Extras())
 }
@@ -152,7 +152,7 @@ func TestAReplicaOnlyConfirmsWhatItHas(t *testing.T) {
 	require.NoError(t, b.SeqnoPersistence(t.Context(), 3, 2))
 	assert.Zero(t, b.copyOf(3).HighPreparedSeqno)
 	producer.prepare(stream, 3)
-	assert.EqualValues(t, 3, producer.confirmed(), "the first confirmation")
+	assert.EqualValues(t, 3, producer.awaitAck(), "the first confirmation")
 }
 
 // A backfill hides the levels of the durable writes in it. So a replica confirms nothing, not even later writes, until the backfill is on its disk.
@@ -187,7 +187,7 @@ func promoteWithAPrepare(t *testing.T) *bucket {
 	stream := producer.feed(3, 0)
 	producer.snapshot(stream, mcbp.SnapshotMarker{Start: 1, End: 1, Flags: mcbp.SnapshotMemory | mcbp.SnapshotCheckpoint}, 1, 0)
 	producer.prepare(stream, 1)
-	require.EqualValues(t, 1, producer.confirmed())
+	require.EqualValues(t, 1, producer.awaitAck())
 	require.NoError(t, producer.conn.Close())
 	b.chain(3, b.node.name, "b")
 	b.admit()
@@ -201,7 +201,7 @@ func TestAPromotedCopyCommitsTheWritesThatItInherits(t *testing.T) {
 	b.chain(3, b.node.name, "") // without a client's write behind it, the inherited one outlasts a topology without a majority
 	b.chain(3, b.node.name, "b")
 	replica := b.replica(3, "b")
-	replica.confirm(3, replica.prepared())
+	replica.confirm(3, replica.awaitPrepare())
 	eventually(t, "the write is committed", func() bool { return b.copyOf(3).HighCompletedSeqno == 1 })
 	_, err := b.Get(t.Context(), 3, "k1")
 	assert.NoError(t, err)

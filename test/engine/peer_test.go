@@ -27,7 +27,7 @@ func (b *bucket) dcp(name string, role kv.Role) *peer {
 	})
 	require.NoError(b.t, err)
 	b.t.Cleanup(func() { _ = conn.Close() })
-	require.NoError(b.t, conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(b.t, conn.SetDeadline(time.Now().Add(testTimeout)))
 	p := &peer{b.t, conn, bufio.NewReader(conn)}
 	if role == kv.Producer {
 		p.send(mcbp.Control{Key: "enable_noop", Value: "true"}.Append(nil))

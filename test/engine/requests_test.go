@@ -100,7 +100,7 @@ func (c *conversation) block(t *testing.T, b *bucket, d *datadriven.TestData) st
 		c.peers[d.Cmd] = p
 	}
 	p.t = t
-	require.NoError(t, p.conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(t, p.conn.SetDeadline(time.Now().Add(testTimeout)))
 	var out strings.Builder
 	for line := range strings.Lines(d.Input) {
 		line = strings.TrimSpace(line)
@@ -142,7 +142,7 @@ func (c *conversation) exchange(p *peer, line string) string {
 		switch {
 		case !f.IsResponse(): // of a stream
 		case f.Opaque() != last:
-			out.WriteString(c.tell(f) + "\n")
+			out.WriteString(c.describe(f) + "\n")
 		case out.Len() == 0:
 			return "no answer\n"
 		default:
@@ -251,13 +251,13 @@ func flagsAt(op mcbp.Opcode) int {
 	return 0
 }
 
-// tell describes an answer. A refusal may have a text for people, which differs.
-func (c *conversation) tell(f mcbp.Frame) string {
+// describe describes an answer. A refusal may have a text for people, which differs.
+func (c *conversation) describe(f mcbp.Frame) string {
 	var out strings.Builder
 	fmt.Fprintf(&out, "%v: %v", f.Opcode(), f.Status())
 	switch {
 	case f.Opcode() == mcbp.OpRangeScanContinue && f.ExtrasLen() == 4:
-		return out.String() + tellScan(f)
+		return out.String() + describeScan(f)
 	case f.Status() != mcbp.StatusSuccess:
 		return out.String()
 	case f.Opcode() == mcbp.OpRangeScanCreate:
@@ -270,7 +270,7 @@ func (c *conversation) tell(f mcbp.Frame) string {
 	if len(f.Key()) > 0 {
 		fmt.Fprintf(&out, " key=%q", f.Key())
 	}
-	out.WriteString(tellExtras(f.Opcode(), f.Extras()))
+	out.WriteString(describeExtras(f.Opcode(), f.Extras()))
 	if len(f.Value()) > 100 || f.Opcode() == mcbp.OpDCPStreamReq { // a failover log is random
 		fmt.Fprintf(&out, " value of %d bytes", len(f.Value()))
 	} else if len(f.Value()) > 0 {
@@ -295,8 +295,8 @@ func (c *conversation) name(cas uint64) string {
 	return string(rune('a' + len(c.cas) - 1))
 }
 
-// tellScan lists the keys in a part of a range scan, with their values if it has them.
-func tellScan(f mcbp.Frame) (out string) {
+// describeScan lists the keys in a part of a range scan, with their values if it has them.
+func describeScan(f mcbp.Frame) (out string) {
 	rest := f.Value()
 	next := func() string {
 		length, n := binary.Uvarint(rest)
@@ -316,7 +316,7 @@ func tellScan(f mcbp.Frame) (out string) {
 	return out
 }
 
-func tellExtras(op mcbp.Opcode, extras []byte) (out string) {
+func describeExtras(op mcbp.Opcode, extras []byte) (out string) {
 	if op != mcbp.OpGetMeta || len(extras) < 20 {
 		if strings.Trim(string(extras), "\x00") != "" {
 			out = fmt.Sprintf(" extras=%x", extras)

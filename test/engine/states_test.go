@@ -207,7 +207,7 @@ func (s *stateTable) prepare() {
 	s.settleClock()
 	s.greet()
 	must := func(format string, args ...any) {
-		require.NoError(s.t, s.peer.conn.SetDeadline(time.Now().Add(patience)))
+		require.NoError(s.t, s.peer.conn.SetDeadline(time.Now().Add(testTimeout)))
 		require.Contains(s.t, s.talk.exchange(s.peer, fmt.Sprintf(format, args...)), "success")
 	}
 	for _, c := range slices.Concat(cellsOf(warmingUp), cellsOf(notAdmitted), cellsOf(admitted), cellsOf(blocked)) {
@@ -246,8 +246,8 @@ func (s *stateTable) highSeqnos() map[uint16]uint64 {
 	copies, err := s.VBucketStates(s.t.Context())
 	require.NoError(s.t, err)
 	high := map[uint16]uint64{}
-	for vb, is := range copies {
-		high[vb] = is.HighSeqno
+	for vb, info := range copies {
+		high[vb] = info.HighSeqno
 	}
 	return high
 }
@@ -305,7 +305,7 @@ func (s *stateTable) answer(c cell) string { return s.status(s.send(c)) }
 
 // send sends a cell's command, and a NOOP whose answer shows that a quiet command has none.
 func (s *stateTable) send(c cell) (answered <-chan []mcbp.Frame) {
-	require.NoError(s.t, s.peer.conn.SetDeadline(time.Now().Add(patience)))
+	require.NoError(s.t, s.peer.conn.SetDeadline(time.Now().Add(testTimeout)))
 	s.peer.send((&mcbp.Packet{Opcode: mcbp.OpNoop}).Append(s.talk.request(s.t, c.request)))
 	frames := make(chan []mcbp.Frame, 1)
 	go func() {

@@ -17,29 +17,29 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// parts is a client that asks for parts of documents, all in one vbucket.
-type parts struct {
+// subdocClient is a client that asks for parts of documents, all in one vbucket.
+type subdocClient struct {
 	*peer
 	vb uint16
 }
 
-func newParts(t *testing.T) (*bucket, *parts) {
+func newParts(t *testing.T) (*bucket, *subdocClient) {
 	b := createServing(t)
 	features := []mcbp.Feature{
 		mcbp.FeatureXerror, mcbp.FeatureJSON, mcbp.FeatureXattr, mcbp.FeatureMutationSeqno, mcbp.FeatureAltRequest,
 		mcbp.FeatureSyncReplication, mcbp.FeaturePreserveExpiry,
 	}
-	return b, &parts{greeted(b, features...), 3}
+	return b, &subdocClient{greeted(b, features...), 3}
 }
 
-func (p *parts) do(op mcbp.Opcode, key, value string, extras ...byte) mcbp.Frame {
-	return p.request(&mcbp.Packet{Opcode: op, Key: []byte(key), Value: []byte(value), Extras: extras})
+func (c *subdocClient) do(op mcbp.Opcode, key, value string, extras ...byte) mcbp.Frame {
+	return c.request(&mcbp.Packet{Opcode: op, Key: []byte(key), Value: []byte(value), Extras: extras})
 }
 
-func (p *parts) request(request *mcbp.Packet) mcbp.Frame {
-	request.VBucket = p.vb
-	p.send(request.Frame())
-	return p.until(request.Opcode, true)
+func (c *subdocClient) request(request *mcbp.Packet) mcbp.Frame {
+	request.VBucket = c.vb
+	c.send(request.Frame())
+	return c.until(request.Opcode, true)
 }
 
 // part is a line of the test's files: flags, a command, a path and a value.
@@ -102,20 +102,20 @@ func multi(op mcbp.Opcode, key string, flags mcbp.SubdocFlags, list ...part) *mc
 
 // Commands for several parts, documents of all states, and extended attributes.
 func TestSubdocOperations(t *testing.T) {
-	_, p := newParts(t)
+	_, c := newParts(t)
 	datadriven.RunTest(t, "testdata/subdoc.txt", func(t *testing.T, d *datadriven.TestData) string {
 		key, value := d.CmdArgs[0].Key, strings.TrimSuffix(d.Input, "\n")
 		switch d.Cmd {
 		case "set":
-			return p.do(mcbp.OpSet, key, value, make([]byte, 8)...).Status().String()
+			return c.do(mcbp.OpSet, key, value, make([]byte, 8)...).Status().String()
 		case "append":
-			return p.do(mcbp.OpAppend, key, value).Status().String()
+			return c.do(mcbp.OpAppend, key, value).Status().String()
 		case "increment":
-			return p.do(mcbp.OpIncrement, key, "", append(make([]byte, 7), append([]byte{1}, make([]byte, 12)...)...)...).Status().String()
+			return c.do(mcbp.OpIncrement, key, "", append(make([]byte, 7), append([]byte{1}, make([]byte, 12)...)...)...).Status().String()
 		case "delete":
-			return p.do(mcbp.OpDelete, key, "").Status().String()
+			return c.do(mcbp.OpDelete, key, "").Status().String()
 		case "get":
-			got := p.do(mcbp.OpGet, key, "")
+			got := c.do(mcbp.OpGet, key, "")
 			if got.Status() != mcbp.StatusSuccess {
 				return got.Status().String()
 			}
@@ -134,7 +134,7 @@ func TestSubdocOperations(t *testing.T) {
 		for _, line := range lines {
 			list = append(list, parsePart(t, line))
 		}
-		return outcomes(p.request(multi(op, key, flags, list...)), lines)
+		return outcomes(c.request(multi(op, key, flags, list...)), lines)
 	})
 }
 
@@ -175,27 +175,27 @@ func outcomes(f mcbp.Frame, lines []string) string {
 
 // The same table checks the package that knows paths. Here, every line is a request of its own.
 func TestSubdocPaths(t *testing.T) {
-	_, p := newParts(t)
+	_, c := newParts(t)
 	datadriven.RunTest(t, "../../dcp/kvnode/internal/subdoc/testdata/paths.txt", func(t *testing.T, d *datadriven.TestData) string {
 		doc, commands, _ := strings.Cut(d.Input, "\n")
 		var out strings.Builder
 		for line := range strings.SplitSeq(strings.TrimSuffix(commands, "\n"), "\n") {
-			require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", doc, make([]byte, 8)...).Status())
+			require.Equal(t, mcbp.StatusSuccess, c.do(mcbp.OpSet, "k", doc, make([]byte, 8)...).Status())
 			word, rest, _ := strings.Cut(line, " ")
 			word, create := strings.CutSuffix(word, "+")
 			one := parsePart(t, word+" "+rest)
 			if create {
 				one.flags = mcbp.SubdocCreatePath
 			}
-			fmt.Fprintf(&out, "%s: %s\n", line, p.single(one))
+			fmt.Fprintf(&out, "%s: %s\n", line, c.single(one))
 		}
 		return out.String()
 	})
 }
 
 // single sends a request for one path. It returns what was found, or the changed document and a counter's value.
-func (p *parts) single(one part) string {
-	f := p.do(one.op, "k", one.path+one.value, append(binary.BigEndian.AppendUint16(nil, uint16(len(one.path))), byte(one.flags))...)
+func (c *subdocClient) single(one part) string {
+	f := c.do(one.op, "k", one.path+one.value, append(binary.BigEndian.AppendUint16(nil, uint16(len(one.path))), byte(one.flags))...)
 	switch {
 	case f.Status() != mcbp.StatusSuccess:
 		return f.Status().String()
@@ -204,7 +204,7 @@ func (p *parts) single(one part) string {
 	case one.op == mcbp.OpSubdocGet || one.op == mcbp.OpSubdocGetCount:
 		return string(f.Value())
 	}
-	changed := string(p.do(mcbp.OpGet, "k", "").Value())
+	changed := string(c.do(mcbp.OpGet, "k", "").Value())
 	if len(f.Value()) > 0 {
 		return changed + " = " + string(f.Value())
 	}
@@ -213,7 +213,7 @@ func (p *parts) single(one part) string {
 
 // A macro expands to a value that is only known once the change is accepted: its CAS, in little-endian order, or its seqno.
 func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
-	_, p := newParts(t)
+	_, c := newParts(t)
 	const macro = mcbp.SubdocXattr | mcbp.SubdocExpandMacros
 	request := multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
 		part{mcbp.OpSubdocDictUpsert, macro, "cas", `"${Mutation.CAS}"`}, part{mcbp.OpSubdocDictUpsert, macro, "seqno", `"${Mutation.seqno}"`},
@@ -223,10 +223,10 @@ func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
 			request.Magic, request.Extras = mcbp.MagicFramingRequest, nil
 			request.FramingExtras = durability.AppendInfo(nil)
 		}
-		changed := p.request(request)
+		changed := c.request(request)
 		require.Equal(t, mcbp.StatusSuccess, changed.Status())
 		lookup := func(path string) string {
-			f := p.do(mcbp.OpSubdocGet, "k", path, 0, byte(len(path)), byte(mcbp.SubdocXattr))
+			f := c.do(mcbp.OpSubdocGet, "k", path, 0, byte(len(path)), byte(mcbp.SubdocXattr))
 			require.Equal(t, mcbp.StatusSuccess, f.Status())
 			return string(f.Value())
 		}
@@ -240,22 +240,22 @@ func TestMacrosExpandToValuesOfTheMutation(t *testing.T) {
 
 // A subdoc mutation resets the expiry, unless the request asks to preserve it.
 func TestASubdocMutationSetsTheExpiry(t *testing.T) {
-	_, p := newParts(t)
+	_, c := newParts(t)
 	const far = 0xf0000000
 	expiry := func() string {
 		const path = "$document.exptime"
-		return string(p.do(mcbp.OpSubdocGet, "k", path, 0, byte(len(path)), byte(mcbp.SubdocXattr)).Value())
+		return string(c.do(mcbp.OpSubdocGet, "k", path, 0, byte(len(path)), byte(mcbp.SubdocXattr)).Value())
 	}
 	change := func(extras, framing []byte) {
 		request := multi(mcbp.OpSubdocMultiMutation, "k", 0, part{op: mcbp.OpSubdocDictUpsert, path: "a", value: "1"})
 		if request.Extras = extras; framing != nil {
 			request.Magic, request.FramingExtras = mcbp.MagicFramingRequest, framing
 		}
-		require.Equal(t, mcbp.StatusSuccess, p.request(request).Status())
+		require.Equal(t, mcbp.StatusSuccess, c.request(request).Status())
 	}
 	long := binary.BigEndian.AppendUint32(nil, far)
 	preserve := mcbp.FrameInfo{ID: mcbp.FrameInfoPreserveTTL}.Append(nil)
-	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", "{}", append(make([]byte, 4), long...)...).Status())
+	require.Equal(t, mcbp.StatusSuccess, c.do(mcbp.OpSet, "k", "{}", append(make([]byte, 4), long...)...).Status())
 	assert.Equal(t, fmt.Sprint(far), expiry())
 	change(nil, preserve)
 	assert.Equal(t, fmt.Sprint(far), expiry())
@@ -267,10 +267,10 @@ func TestASubdocMutationSetsTheExpiry(t *testing.T) {
 
 // Parts can be read from a replica, which the active refuses to be.
 func TestSubdocLookupsOnAReplica(t *testing.T) {
-	b, p := newParts(t)
-	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
+	b, c := newParts(t)
+	require.Equal(t, mcbp.StatusSuccess, c.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
 	ask := func(flags mcbp.SubdocFlags) mcbp.Status {
-		return p.request(multi(mcbp.OpSubdocMultiLookup, "k", flags, part{op: mcbp.OpSubdocGet, path: "a"})).Status()
+		return c.request(multi(mcbp.OpSubdocMultiLookup, "k", flags, part{op: mcbp.OpSubdocGet, path: "a"})).Status()
 	}
 	assert.Equal(t, mcbp.StatusSuccess, ask(0))
 	assert.Equal(t, mcbp.StatusNotMyVBucket, ask(mcbp.SubdocReplica))
@@ -281,15 +281,15 @@ func TestSubdocLookupsOnAReplica(t *testing.T) {
 
 // In a stream, a value begins with the extended attributes. A consumer takes what a producer sends, also for a deletion.
 func TestExtendedAttributesTravelInFrontOfTheBody(t *testing.T) {
-	b, p := newParts(t)
-	made := p.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
+	b, c := newParts(t)
+	made := c.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocAdd,
 		part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, "_s", "1"}, part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, "u", "[2]"},
 		part{mcbp.OpSubdocDictUpsert, 0, "a", "3"}))
 	require.Equal(t, mcbp.StatusSuccess, made.Status())
 	const system, user = "\x00\x00\x00\x05_s\x001\x00", "\x00\x00\x00\x06u\x00[2]\x00"
 
 	producer := b.dcp("replication:out", kv.Producer)
-	producer.send(mcbp.StreamRequest{VBucket: p.vb, Opaque: mcbp.Opaque{1}, End: mcbp.EndSeqnoForever}.Append(nil))
+	producer.send(mcbp.StreamRequest{VBucket: c.vb, Opaque: mcbp.Opaque{1}, End: mcbp.EndSeqnoForever}.Append(nil))
 	mutation, err := mcbp.ParseMutation(producer.until(mcbp.OpDCPMutation, false))
 	require.NoError(t, err)
 	assert.Equal(t, "\x00\x00\x00\x13"+system+user+`{"a":3}`, string(mutation.Value))
@@ -314,9 +314,9 @@ func TestExtendedAttributesTravelInFrontOfTheBody(t *testing.T) {
 		return info.HighSeqno == 2
 	})
 	b.become(4, mcbp.VBucketActive)
-	p.vb = 4
+	c.vb = 4
 	for key, status := range map[string]mcbp.Status{"k": mcbp.StatusSuccess, "gone": mcbp.StatusSubdocSuccessDeleted} {
-		f := p.request(multi(mcbp.OpSubdocMultiLookup, key, mcbp.SubdocAccessDeleted, part{mcbp.OpSubdocGet, mcbp.SubdocXattr, "_s", ""}))
+		f := c.request(multi(mcbp.OpSubdocMultiLookup, key, mcbp.SubdocAccessDeleted, part{mcbp.OpSubdocGet, mcbp.SubdocXattr, "_s", ""}))
 		assert.Equal(t, status, f.Status())
 		assert.Equal(t, "\x00\x00\x00\x00\x00\x011", string(f.Value()))
 	}
@@ -325,8 +325,8 @@ func TestExtendedAttributesTravelInFrontOfTheBody(t *testing.T) {
 // Changes without a CAS start over from the new version if another change came first.
 func TestNoSubdocMutationIsLost(t *testing.T) {
 	const clients, changes = 4, 25
-	b, p := newParts(t)
-	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", "{}", make([]byte, 8)...).Status())
+	b, c := newParts(t)
+	require.Equal(t, mcbp.StatusSuccess, c.do(mcbp.OpSet, "k", "{}", make([]byte, 8)...).Status())
 	failed := make(chan error, clients)
 	for range clients {
 		client := connect(t, b.node.endpoint, b.name)
@@ -334,7 +334,7 @@ func TestNoSubdocMutationIsLost(t *testing.T) {
 		go func() {
 			for range changes {
 				request := multi(mcbp.OpSubdocMultiMutation, "k", 0, part{op: mcbp.OpSubdocCounter, path: "n", value: "1"})
-				request.VBucket = p.vb
+				request.VBucket = c.vb
 				if f, err := client.Do(t.Context(), request); err != nil || f.Status() != mcbp.StatusSuccess {
 					failed <- fmt.Errorf("%v: %w", f, err)
 					return
@@ -346,35 +346,35 @@ func TestNoSubdocMutationIsLost(t *testing.T) {
 	for range clients {
 		assert.NoError(t, <-failed)
 	}
-	assert.Equal(t, fmt.Sprintf(`{"n":%d}`, clients*changes), string(p.do(mcbp.OpGet, "k", "").Value()))
+	assert.Equal(t, fmt.Sprintf(`{"n":%d}`, clients*changes), string(c.do(mcbp.OpGet, "k", "").Value()))
 }
 
 // Extended attributes of the system have a megabyte of their own. Those of users share the limit of the document.
 func TestExtendedAttributesHaveLimits(t *testing.T) {
 	long.Only(t)
-	_, p := newParts(t)
+	_, c := newParts(t)
 	for _, one := range []struct {
 		key  string
 		size int
 		want mcbp.Status
 	}{{"_s", 1<<20 - 100, mcbp.StatusSuccess}, {"_s", 1 << 20, mcbp.StatusTooBig}, {"u", 1 << 20, mcbp.StatusSuccess}} {
 		value := `"` + strings.Repeat("x", one.size) + `"`
-		f := p.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocCreate, part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, one.key, value}))
+		f := c.request(multi(mcbp.OpSubdocMultiMutation, "k", mcbp.SubdocCreate, part{mcbp.OpSubdocDictUpsert, mcbp.SubdocXattr, one.key, value}))
 		assert.Equal(t, one.want, f.Status(), "%s: %d", one.key, one.size)
 	}
 }
 
 // Parts of a locked document can be read by all, but changed only with the lock's CAS. 7.6 refuses to read them too.
 func TestSubdocOperationsOnALockedDocument(t *testing.T) {
-	b, p := newParts(t)
-	require.Equal(t, mcbp.StatusSuccess, p.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
-	locked := p.do(mcbp.OpGetLocked, "k", "", 0, 0, 0, 30)
+	b, c := newParts(t)
+	require.Equal(t, mcbp.StatusSuccess, c.do(mcbp.OpSet, "k", `{"a":1}`, make([]byte, 8)...).Status())
+	locked := c.do(mcbp.OpGetLocked, "k", "", 0, 0, 0, 30)
 	require.Equal(t, mcbp.StatusSuccess, locked.Status())
 	get, set := part{op: mcbp.OpSubdocGet, path: "a"}, part{op: mcbp.OpSubdocReplace, path: "a", value: "2"}
 	ask := func(op mcbp.Opcode, flags mcbp.SubdocFlags, cas uint64, one part) mcbp.Status {
 		request := multi(op, "k", flags, one)
 		request.CAS = cas
-		return p.request(request).Status()
+		return c.request(request).Status()
 	}
 	read := mcbp.StatusSuccess
 	if b.node.is76(t) {

@@ -43,7 +43,7 @@ func TestSettingAStateDoesNotStopATakeover(t *testing.T) {
 	}
 }
 
-// Closing the consumer's connection does stop the takeover; then its state can be set for good.
+// Closing the consumer's connection does stop the takeover; then its state can be permanently set.
 func TestClosingTheConnectionStopsATakeover(t *testing.T) {
 	b := createBucket(t)
 	producer, _ := takeOver(b, "replication:stopped")
@@ -76,13 +76,13 @@ func TestDurableWritesWithThreeReplicasNeedASetting(t *testing.T) {
 	for setting, allowed := range map[string]string{"": "2", ";sync_writes_max_allowed_replicas=3": "3"} {
 		name := newName()
 		b := createConfigured(t, on, name, bucketConfig(name, 16, "persistent")+setting)
-		said := ""
+		output := ""
 		require.NoError(t, b.Stats(t.Context(), "config", func(key, value string) {
 			if key == "ep_sync_writes_max_allowed_replicas" {
-				said = value
+				output = value
 			}
 		}))
-		assert.Equal(t, allowed, said)
+		assert.Equal(t, allowed, output)
 		if allowed == "2" {
 			require.NoError(t, b.SetVBucket(t.Context(), 3, mcbp.VBucketActive, [][]string{{on.name, "a", "b", "c"}}))
 			b.admit()

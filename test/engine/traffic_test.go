@@ -10,7 +10,7 @@ import (
 )
 
 // After a restart there are no buckets. The same CREATE_BUCKET brings one back, with its vbuckets in their old states,
-// even active ones, and stores are refused until traffic is enabled.
+// even active ones, and writes are refused until traffic is enabled.
 func TestARestartedNodeReloadsItsActivesAndRefusesWrites(t *testing.T) {
 	b := createBucket(t)
 	b.node.mustBeOurs(t)
@@ -21,9 +21,9 @@ func TestARestartedNodeReloadsItsActivesAndRefusesWrites(t *testing.T) {
 
 	admin := connect(t, b.node.endpoint, "")
 	defer func() { _ = admin.Close() }()
-	there, err := admin.Buckets(t.Context())
+	present, err := admin.Buckets(t.Context())
 	require.NoError(t, err)
-	assert.NotContains(t, there, b.name)
+	assert.NotContains(t, present, b.name)
 
 	b.create()
 	for vb, want := range map[uint16]mcbp.VBucketState{3: mcbp.VBucketActive, 7: mcbp.VBucketReplica, 5: mcbp.VBucketMissing} {
@@ -47,7 +47,7 @@ func TestDurableWritesCommitWhileTrafficIsDisabled(t *testing.T) {
 	b.admit()
 	replica := b.replica(3, "replica")
 	client := b.beginDurably(mcbp.OpSet, 3, "durable")
-	prepared := replica.prepared()
+	prepared := replica.awaitPrepare()
 
 	require.NoError(t, b.DisableTraffic(t.Context()))
 	require.NoError(t, b.DisableTraffic(t.Context()), "again")

@@ -60,7 +60,7 @@ func (w *world) actions(all []action) []action {
 		}
 	}
 	for side := range uint8(2) {
-		on(len(w.from[side]) > 0 && w.joined(), actRead, side, 0)
+		on(len(w.from[side]) > 0 && w.isJoined(), actRead, side, 0)
 		on(len(w.held[side]) > 0, actWrite, side, 0)
 	}
 	if len(w.to[relay.Consumer]) > 0 {
@@ -87,8 +87,8 @@ func (w *world) actions(all []action) []action {
 		connecting := p.conn != nil && !p.opened
 		on(connecting, actOpen, side, 0)
 		on(cfg.refused && connecting, actRefused, side, 0)
-		on(cfg.eof && w.linked(), actClose, side, 0)
-		on(cfg.drop && w.linked(), actReset, side, 0)
+		on(cfg.eof && w.isLinked(), actClose, side, 0)
+		on(cfg.drop && w.isLinked(), actReset, side, 0)
 	}
 	on(w.lost && w.procs[relay.Producer].conn != nil, actExit, 0, 0)
 	on(len(w.toConn) > 0, actToConn, 0, 0)
@@ -98,7 +98,7 @@ func (w *world) actions(all []action) []action {
 	// A lost connection is shut down at once, on this time scale.
 	if cfg.time && !w.lost {
 		waits := w.replicator.Waits()
-		awaits := w.joined() && w.conn.Awaits()
+		awaits := w.isJoined() && w.conn.Awaits()
 		on(waits || awaits, actTick, tickQuiet, 0)
 		on(cfg.progress && awaits, actTick, tickProgress, 0)
 		on(cfg.progress && awaits, actTick, tickFull, 0)
@@ -123,8 +123,8 @@ func (a action) fault() bool {
 	return false
 }
 
-// linked reports whether both sockets are joined and neither is ending.
-func (w *world) linked() bool { return w.joined() && !w.endsOfBytes(0) && !w.endsOfBytes(1) }
+// isLinked reports whether both sockets are joined and neither is ending.
+func (w *world) isLinked() bool { return w.isJoined() && !w.endsOfBytes(0) && !w.endsOfBytes(1) }
 
 func (w *world) endsOfBytes(side int) bool {
 	n := len(w.from[side])
@@ -149,17 +149,17 @@ func (w *world) ownersActions(on func(may bool, kind, a, b uint8)) {
 // strangeActions lists the frames that no engine should send.
 func (w *world) strangeActions(on func(may bool, kind, a, b uint8)) {
 	cfg := w.cfg
-	if !w.linked() {
+	if !w.isLinked() {
 		return
 	}
-	one := func(may bool, s strange) { on(may, actStrange, uint8(s), 0) }
+	one := func(may bool, s strayFrame) { on(may, actStrange, uint8(s), 0) }
 	for s := alienAdd; s <= alienCloseProducer; s++ {
 		one(cfg.alien, s)
 	}
 	one(cfg.alien, alienStateAnswer)
 	one(cfg.alien, alienRequestAnswer)
 	for s := repeatedAdd; s <= repeatedCloseProducer; s++ {
-		one(cfg.repeat && w.referee.retired(firstOpaque), s)
+		one(cfg.repeat && w.referee.isRetired(firstOpaque), s)
 	}
 	for vb := range uint8(cfg.vbs) {
 		on(cfg.alien, actStrange, uint8(alienEnd), vb)
@@ -169,8 +169,8 @@ func (w *world) strangeActions(on func(may bool, kind, a, b uint8)) {
 	}
 }
 
-// retired reports whether one of our opaques was used and has been answered.
-func (r *referee) retired(o mcbp.Opaque) bool {
+// isRetired reports whether one of our opaques was used and has been answered.
+func (r *referee) isRetired(o mcbp.Opaque) bool {
 	for _, v := range r.vbs {
 		if v.add && v.addOpaque == o || v.closing[0] && v.closeOpaque[0] == o || v.closing[1] && v.closeOpaque[1] == o {
 			return false
@@ -216,7 +216,7 @@ func (w *world) do(a action) {
 	case actLateEnd:
 		w.producerEndsLate(int(a.a))
 	case actStrange:
-		w.sendStrange(strange(a.a), int(a.b))
+		w.sendStrange(strayFrame(a.a), int(a.b))
 	case actRead:
 		w.read(relay.Side(a.a))
 	case actWrite:
@@ -240,7 +240,7 @@ func (w *world) do(a action) {
 	}
 	w.deliver()
 	if w.broken == nil && !w.closed {
-		w.look()
+		w.checkInvariants()
 	}
 }
 
@@ -305,11 +305,11 @@ func (w *world) readFrame(side relay.Side, f mcbp.Frame) (pass bool) {
 	}
 	w.hearing, w.heard, w.hearingOf = want.hears, false, want.vb
 	got, effects := relay.Pass, []dcp.RawEffect(nil)
-	if shown := w.shown(f); shown != nil {
+	if shown := w.visibleFrame(f); shown != nil {
 		got, effects = w.machineC().Frame(side, shown, w.time())
 	}
 	reason := w.performC(effects)
-	w.referee.crashed(w, want, reason)
+	w.referee.checkCrash(w, want, reason)
 	if want.hears {
 		w.tally.count(invHeard)
 		if !w.heard && !w.willHear(want.vb) {
@@ -328,8 +328,8 @@ func (w *world) readFrame(side relay.Side, f mcbp.Frame) (pass bool) {
 	return false
 }
 
-// shown is the frame as the machine sees it: unchanged, unless a mistake is being tried.
-func (w *world) shown(f mcbp.Frame) mcbp.Frame {
+// visibleFrame is the frame as the machine sees it: unchanged, unless a mistake is being tried.
+func (w *world) visibleFrame(f mcbp.Frame) mcbp.Frame {
 	if w.cfg.misread == nil || f.Opcode() != mcbp.OpDCPStreamEnd || f.IsResponse() {
 		return f
 	}
@@ -342,7 +342,7 @@ var tables = [2]*relay.Table{relay.DefaultTable(relay.Consumer), relay.DefaultTa
 func (w *world) willHear(vb int) bool {
 	for _, c := range w.callers {
 		for _, change := range c.changes {
-			if c.waiting && !c.told && int(change.VB) == vb && change.Kind == dcp.RawAdd {
+			if c.waiting && !c.reported && int(change.VB) == vb && change.Kind == dcp.RawAdd {
 				return true
 			}
 		}
@@ -399,25 +399,25 @@ func (w *world) tick(how uint8) {
 		w.cellR("a tick")
 		w.performR(w.machineR().Tick(w.time()))
 	}
-	if w.joined() && w.conn.Awaits() {
+	if w.isJoined() && w.conn.Awaits() {
 		w.tickConn(how)
 	}
 	w.deliver()
-	w.lookForOverdue()
+	w.checkOverdue()
 }
 
-// lookForOverdue checks whether something is still waiting after its deadline.
-func (w *world) lookForOverdue() {
+// checkOverdue checks whether something is still waiting after its deadline.
+func (w *world) checkOverdue() {
 	for vb := range w.cfg.vbs {
 		w.tally.count(invTimer)
-		if w.joined() && w.referee.busy(vb) && w.now-w.referee.vbs[vb].moved > rollbackSteps {
+		if w.isJoined() && w.referee.busy(vb) && w.now-w.referee.vbs[vb].moved > rollbackSteps {
 			w.failf(invTimer, "time moves, nothing else does, and vb %d waits", vb)
 		}
 	}
 	mail := len(w.toConn)+len(w.toReplicator) > 0
 	for i, c := range w.callers {
 		w.tally.count(invTimer)
-		if c.waiting && !w.joined() && w.now-c.since > shortSteps && !mail {
+		if c.waiting && !w.isJoined() && w.now-c.since > shortSteps && !mail {
 			w.failf(invTimer, "caller %d waits for a connection longer than its deadline", i)
 		}
 	}
@@ -440,14 +440,14 @@ func (w *world) tickConn(how uint8) {
 			v.ticked, v.moved = w.seen[vb], w.now
 		}
 	}
-	adds, takeovers, closes := w.referee.expired(w)
+	adds, takeovers, closes := w.referee.overdue(w)
 	for vb := range w.cfg.vbs {
 		if w.referee.busy(vb) {
 			w.cellC(uint16(vb), w.tickEvent(how, len(adds)+len(takeovers)+len(closes) > 0))
 		}
 	}
 	reason := w.performC(w.machineC().Tick(w.time(), w.traffic(how == tickFull)))
-	w.referee.ticked(w, adds, takeovers, closes, reason)
+	w.referee.checkTick(w, adds, takeovers, closes, reason)
 	if reason != nil {
 		w.crash(relay.Consumer, &dcp.CrashError{Role: dcp.RoleConsumer, Err: reason})
 	}
@@ -469,16 +469,16 @@ func (w *world) someoneWaits() bool {
 	return waits
 }
 
-// look checks the invariants of a state.
-func (w *world) look() {
+// checkInvariants checks the invariants of a state.
+func (w *world) checkInvariants() {
 	w.tally.count(invTimer)
 	moving := len(w.restart)+len(w.toConn)+len(w.toReplicator) > 0 || w.lost
-	timer := moving || w.replicator.Waits() || w.joined() && w.conn.Awaits()
+	timer := moving || w.replicator.Waits() || w.isJoined() && w.conn.Awaits()
 	if w.someoneWaits() && !timer {
 		w.failf(invTimer, "somebody waits without a timer")
 	}
 	for vb := range w.cfg.vbs {
-		if w.joined() && w.conn.Phase() != "shut" && w.referee.busy(vb) && !w.conn.Awaits() {
+		if w.isJoined() && w.conn.Phase() != "shut" && w.referee.busy(vb) && !w.conn.Awaits() {
 			w.failf(invTimer, "vb %d waits for an engine without a timer", vb)
 		}
 	}
@@ -487,13 +487,13 @@ func (w *world) look() {
 		w.failf(invTimer, "a fence waits, and nothing is connecting")
 	}
 	if w.quiet() {
-		w.lookQuiet()
+		w.checkQuiescent()
 	}
 }
 
 // quiet reports whether nothing is in transit and no engine will send anything by itself.
 func (w *world) quiet() bool {
-	if !w.joined() || len(w.restart) > 0 || len(w.toConn)+len(w.toReplicator) > 0 || w.owes() {
+	if !w.isJoined() || len(w.restart) > 0 || len(w.toConn)+len(w.toReplicator) > 0 || w.owes() {
 		return false
 	}
 	for side := range 2 {
@@ -504,7 +504,7 @@ func (w *world) quiet() bool {
 	return true
 }
 
-func (w *world) lookQuiet() {
+func (w *world) checkQuiescent() {
 	if !w.consumer.mute && !w.producer.mute {
 		w.tally.count(invHang)
 		for i, c := range w.callers {
@@ -531,10 +531,10 @@ func (w *world) lookQuiet() {
 			w.failf(invStreams, "vb %d: live here %t, at the consumer %t, at the producer %t", vb, ours, passive, active)
 		}
 	}
-	w.lookForResidue()
+	w.checkResidue()
 }
 
-func (w *world) lookForResidue() {
+func (w *world) checkResidue() {
 	w.tally.count(invResidue)
 	text := string(w.appendConn(nil, &namer{}))
 	for _, word := range []string{"requested", "call", "starved"} {

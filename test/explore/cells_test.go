@@ -44,17 +44,17 @@ func parseNames(text string) names {
 
 func (n names) has(name string) bool { return n.all || slices.Contains(n.list, name) != n.except }
 
-// atlas is the content of testdata/impossible.txt.
-type atlas struct {
+// impossibleCells is the content of testdata/impossible.txt.
+type impossibleCells struct {
 	states, events map[string][]string // by machine
 	rules          []*rule
 }
 
-func readAtlas(t *testing.T) atlas {
+func readAtlas(t *testing.T) impossibleCells {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join("testdata", "impossible.txt"))
 	require.NoError(t, err)
-	a := atlas{states: map[string][]string{}, events: map[string][]string{}}
+	ic := impossibleCells{states: map[string][]string{}, events: map[string][]string{}}
 	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSpace(line)
 		if line == "" || strings.HasPrefix(line, "#") {
@@ -66,30 +66,30 @@ func readAtlas(t *testing.T) atlas {
 		}
 		switch {
 		case len(parts) == 3 && parts[0] == "state":
-			a.states[parts[1]] = append(a.states[parts[1]], parts[2])
+			ic.states[parts[1]] = append(ic.states[parts[1]], parts[2])
 		case len(parts) == 3 && parts[0] == "event":
-			a.events[parts[1]] = append(a.events[parts[1]], parts[2])
+			ic.events[parts[1]] = append(ic.events[parts[1]], parts[2])
 		default:
 			require.Lenf(t, parts, 4, "testdata/impossible.txt: %s", line)
-			a.rules = append(a.rules, &rule{
+			ic.rules = append(ic.rules, &rule{
 				line: line, machine: parts[0], states: parseNames(parts[1]), events: parseNames(parts[2]), reason: parts[3],
 			})
 		}
 	}
-	for _, r := range a.rules {
+	for _, r := range ic.rules {
 		assert.NotEmptyf(t, r.reason, "no reason: %s", r.line)
 		for _, name := range r.states.list {
-			assert.Containsf(t, a.states[r.machine], name, "unknown state: %s", r.line)
+			assert.Containsf(t, ic.states[r.machine], name, "unknown state: %s", r.line)
 		}
 		for _, name := range r.events.list {
-			assert.Containsf(t, a.events[r.machine], name, "unknown event: %s", r.line)
+			assert.Containsf(t, ic.events[r.machine], name, "unknown event: %s", r.line)
 		}
 	}
-	return a
+	return ic
 }
 
-func (a atlas) impossible(c cell) *rule {
-	for _, r := range a.rules {
+func (ic impossibleCells) impossible(c cell) *rule {
+	for _, r := range ic.rules {
 		if r.machine == c.machine && r.states.has(c.state) && r.events.has(c.event) {
 			return r
 		}
@@ -97,20 +97,20 @@ func (a atlas) impossible(c cell) *rule {
 	return nil
 }
 
-// lookAtCells compares the visited cells with the possible ones.
-func lookAtCells(t *testing.T, visited map[cell]int) {
+// checkCoverage compares the visited cells with the possible ones.
+func checkCoverage(t *testing.T, visited map[cell]int) {
 	t.Helper()
-	a := readAtlas(t)
+	ic := readAtlas(t)
 	for c := range visited {
-		assert.Containsf(t, a.states[c.machine], c.state, "a state that is not listed: %v", c)
-		assert.Containsf(t, a.events[c.machine], c.event, "an event that is not listed: %v", c)
+		assert.Containsf(t, ic.states[c.machine], c.state, "a state that is not listed: %v", c)
+		assert.Containsf(t, ic.events[c.machine], c.event, "an event that is not listed: %v", c)
 	}
 	for _, machine := range []string{"connection", "replicator"} {
 		seen, impossible := 0, 0
-		for _, state := range a.states[machine] {
-			for _, event := range a.events[machine] {
+		for _, state := range ic.states[machine] {
+			for _, event := range ic.events[machine] {
 				c := cell{machine, state, event}
-				r := a.impossible(c)
+				r := ic.impossible(c)
 				switch {
 				case visited[c] > 0 && r != nil:
 					assert.Failf(t, "visited, and listed as impossible", "%s\n%s", strings.Join([]string{machine, state, event}, " | "), r.line)
@@ -125,9 +125,9 @@ func lookAtCells(t *testing.T, visited map[cell]int) {
 			}
 		}
 		t.Logf("%s: %d states x %d events: %d cells visited, %d impossible",
-			machine, len(a.states[machine]), len(a.events[machine]), seen, impossible)
+			machine, len(ic.states[machine]), len(ic.events[machine]), seen, impossible)
 	}
-	for _, r := range a.rules {
+	for _, r := range ic.rules {
 		assert.Positivef(t, r.used, "says nothing that another line does not: %s", r.line)
 	}
 }

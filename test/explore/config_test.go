@@ -66,8 +66,8 @@ var limits = dcp.Limits{
 
 const (
 	shortSteps, rollbackSteps = 2, 3
-	// patienceSteps is when an accepted add times out even if there is progress; see package dcp.
-	patienceSteps = 20 * shortSteps
+	// timeoutSteps is when an accepted add times out even if there is progress; see package dcp.
+	timeoutSteps = 20 * shortSteps
 )
 
 func add(vbs ...uint16) []dcp.RawChange { return changes(dcp.RawAdd, vbs) }

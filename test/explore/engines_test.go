@@ -343,7 +343,7 @@ func (w *world) producerTakes(c choice) {
 		}
 	case f.Opcode() == mcbp.OpDCPCloseStream:
 		s := &e.streams[f.VBucket()]
-		w.lookForOvertaken(f.VBucket())
+		w.checkOvertaken(f.VBucket())
 		switch {
 		case c == chooseMute:
 		case c == chooseRefuse:
@@ -364,8 +364,8 @@ func (w *world) producerTakes(c choice) {
 	}
 }
 
-// lookForOvertaken checks whether a CLOSE_STREAM has arrived before the STREAM_REQ of its stream.
-func (w *world) lookForOvertaken(vb uint16) {
+// checkOvertaken checks whether a CLOSE_STREAM has arrived before the STREAM_REQ of its stream.
+func (w *world) checkOvertaken(vb uint16) {
 	w.tally.count(invTraps)
 	for _, queue := range [][]mcbp.Frame{w.from[relay.Consumer], w.held[relay.Consumer], w.to[relay.Producer]} {
 		for _, f := range queue {
@@ -436,12 +436,12 @@ var (
 	firstOpaque = mcbp.Opaque{0xff, 0, 1, 0xff}
 )
 
-// strange are frames that no engine should send. They are unrelated to everything else in transit, so the relay reads
+// strayFrame are frames that no engine should send. They are unrelated to everything else in transit, so the relay reads
 // them at once, and the other engine ignores them.
-type strange uint8
+type strayFrame uint8
 
 const (
-	alienAdd strange = iota
+	alienAdd strayFrame = iota
 	alienCloseConsumer
 	alienCloseProducer
 	alienEnd
@@ -464,7 +464,7 @@ var strangeNames = [...]string{
 	"sends a STREAM_END without extras", "sends a SET_VBUCKET_STATE without extras",
 }
 
-func (w *world) sendStrange(s strange, vb int) {
+func (w *world) sendStrange(s strayFrame, vb int) {
 	w.sayf("an engine %s (vb %d)", strangeNames[s], vb)
 	resp := func(side relay.Side, op mcbp.Opcode, o mcbp.Opaque) {
 		p := &mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: op, Opaque: o}

@@ -146,7 +146,7 @@ func TestExploration(t *testing.T) {
 		t.Logf("%-75s %10d checks", invariantNames[i], n)
 	}
 	if *only == "small" && thorough {
-		lookAtCells(t, cells)
+		checkCoverage(t, cells)
 		for i, n := range checks {
 			assert.Positivef(t, n, "nothing has asked whether %s", invariantNames[i])
 		}

@@ -144,10 +144,10 @@ func (m mistake) make(t *testing.T, changed map[string][]byte) (string, error) {
 	if m.search == inSyncRules {
 		search = []string{"../../rebalance/internal/repair", "-run=^TestInSyncRules", "-sync.depth=2"}
 	}
-	if scene, is := strings.CutPrefix(m.search, betweenSteps); is {
+	if scene, ok := strings.CutPrefix(m.search, betweenSteps); ok {
 		run := "-run=^TestBetweenAnyTwoSteps$/^" + strings.ReplaceAll(strings.ReplaceAll(scene, " ", "_"), "/", "$/^") + "$"
 		search = []string{"../../rebalance/internal/repair", run, "-steps.faults=2", "-steps.ask=" + m.finds}
-	} else if pkg, test, is := strings.Cut(m.search, " "); is {
+	} else if pkg, test, found := strings.Cut(m.search, " "); found {
 		search = []string{"../../" + pkg, "-run=^" + test + "$"}
 	}
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{"test", "-tags=long", "-overlay", file, "-count=1"}, search...)...)

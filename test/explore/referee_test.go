@@ -94,8 +94,8 @@ func (w *world) blameOthers(vb int) {
 	}
 }
 
-// injected handles an outgoing frame of ours.
-func (r *referee) injected(w *world, to relay.Side, f mcbp.Frame) {
+// handleInjected handles an outgoing frame of ours.
+func (r *referee) handleInjected(w *world, to relay.Side, f mcbp.Frame) {
 	vb := int(f.VBucket())
 	v := &r.vbs[vb]
 	o := f.Opaque()
@@ -405,15 +405,15 @@ func (r *referee) stop(w *world) {
 	}
 }
 
-// expired lists the operations that have timed out, by the kind of crash that must follow: adds before takeovers before closes.
-func (r *referee) expired(w *world) (adds, takeovers, closes []uint16) {
+// overdue lists the operations that have timed out, by the kind of crash that must follow: adds before takeovers before closes.
+func (r *referee) overdue(w *world) (adds, takeovers, closes []uint16) {
 	for vb := range w.cfg.vbs {
 		v := &r.vbs[vb]
 		limit := shortSteps
 		if v.add && v.rolled {
 			limit = rollbackSteps
 		}
-		late := w.now-v.moved >= limit || v.add && v.isAccepted && w.now-v.accepted >= patienceSteps
+		late := w.now-v.moved >= limit || v.add && v.isAccepted && w.now-v.accepted >= timeoutSteps
 		switch {
 		case !late || !r.busy(vb):
 		case v.add:
@@ -427,8 +427,8 @@ func (r *referee) expired(w *world) (adds, takeovers, closes []uint16) {
 	return adds, takeovers, closes
 }
 
-// ticked checks the crash, or its absence, after a tick.
-func (r *referee) ticked(w *world, adds, takeovers, closes []uint16, reason error) {
+// checkTick checks the crash, or its absence, after a tick.
+func (r *referee) checkTick(w *world, adds, takeovers, closes []uint16, reason error) {
 	w.tally.count(invCrash)
 	var (
 		add    *dcp.AddStreamTimeout
@@ -453,8 +453,8 @@ func (r *referee) ticked(w *world, adds, takeovers, closes []uint16, reason erro
 	}
 }
 
-// crashed compares a crash, or its absence, with the verdict on a frame.
-func (r *referee) crashed(w *world, want verdict, reason error) {
+// checkCrash compares a crash, or its absence, with the verdict on a frame.
+func (r *referee) checkCrash(w *world, want verdict, reason error) {
 	w.tally.count(invCrash)
 	var (
 		unknown   *dcp.UnknownOpaque
@@ -484,8 +484,8 @@ func (r *referee) crashed(w *world, want verdict, reason error) {
 	}
 }
 
-// published checks the event about the end of a stream.
-func (r *referee) published(w *world, e dcp.RawStreamEnded) {
+// checkEvent checks the event about the end of a stream.
+func (r *referee) checkEvent(w *world, e dcp.RawStreamEnded) {
 	w.tally.count(invHeard)
 	if !w.hearing || w.heard || int(e.VB) != w.hearingOf {
 		w.failf(invHeard, "an end of vb %d is told that nobody must hear", e.VB)
@@ -493,8 +493,8 @@ func (r *referee) published(w *world, e dcp.RawStreamEnded) {
 	w.heard = true
 }
 
-// answered checks the connection's answer to a call.
-func (r *referee) answered(w *world, e dcp.RawAnswer) {
+// checkAnswer checks the connection's answer to a call.
+func (r *referee) checkAnswer(w *world, e dcp.RawAnswer) {
 	w.sayf("   the connection answers call %d: %s", e.Call, words(func() string { return describeErrors(e.Errs) }))
 	for i := range w.callers {
 		c := &w.callers[i]
@@ -502,16 +502,16 @@ func (r *referee) answered(w *world, e dcp.RawAnswer) {
 			continue
 		}
 		w.tally.count(invOnce)
-		if c.told {
+		if c.reported {
 			w.failf(invOnce, "the connection answers caller %d twice", i)
 		}
-		c.told = true
-		r.answeredCaller(w, c, e.Errs)
+		c.reported = true
+		r.checkCallerAnswer(w, c, e.Errs)
 		return
 	}
 }
 
-func (r *referee) answeredCaller(w *world, c *caller, errs map[uint16]error) {
+func (r *referee) checkCallerAnswer(w *world, c *caller, errs map[uint16]error) {
 	for vb := range errs {
 		if !slices.ContainsFunc(c.changes, func(change dcp.RawChange) bool { return change.VB == vb }) {
 			w.failf(invTruth, "an error for vb %d, which was not asked about", vb)

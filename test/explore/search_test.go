@@ -128,11 +128,11 @@ func (s *search) report(v *violation, path []action) {
 		return
 	}
 	s.found = v
-	s.story = tell(s.cfg, path)
+	s.story = describePath(s.cfg, path)
 }
 
-// tell describes a path in words.
-func tell(cfg *config, path []action) []string {
+// describePath describes a path in words.
+func describePath(cfg *config, path []action) []string {
 	var story []string
 	t := newTally()
 	t.story = func(line string) { story = append(story, line) }

@@ -145,8 +145,8 @@ func (w *world) append(b []byte) []byte {
 		flag(s.start, "start")
 	}
 	flag(w.lost, "lost")
-	flag(w.toldUp, "told-up")
-	flag(w.toldLost, "told-lost")
+	flag(w.reportedUp, "told-up")
+	flag(w.reportedLost, "told-lost")
 	flag(w.gone[0], "consumer-gone")
 	flag(w.gone[1], "producer-gone")
 	flag(w.stopped, "stopped")
@@ -170,7 +170,7 @@ func (w *world) append(b []byte) []byte {
 			continue
 		}
 		flag(c.alone, "alone")
-		flag(c.told, "told")
+		flag(c.reported, "told")
 		for vb := range w.cfg.vbs {
 			num(int(c.causes[vb]))
 		}
@@ -213,7 +213,7 @@ func (w *world) appendReferee(b []byte, n *namer) []byte {
 	}
 	flag(r.stopping, "stopping")
 	if w.cfg.repeat {
-		flag(r.retired(firstOpaque), "retired")
+		flag(r.isRetired(firstOpaque), "retired")
 	}
 	asked := w.callers[0].waiting || w.callers[1].waiting
 	for vb := range w.cfg.vbs {

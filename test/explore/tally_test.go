@@ -27,7 +27,7 @@ const (
 	invTraps
 	invOpaques
 	invFence
-	invNews
+	invEvents
 	invResidue
 	invReplay
 	invariants
@@ -47,7 +47,7 @@ var invariantNames = [invariants]string{
 	invTraps:   "no engine meets a frame that its state forbids",
 	invOpaques: "our opaques are in our range and used once at a time",
 	invFence:   "a fence is answered when no older stream is left",
-	invNews:    "each loss of a link is told once",
+	invEvents:  "each loss of a link is told once",
 	invResidue: "when all is quiet, the machine has forgotten what is over",
 	invReplay:  "the same events give the same state, effect by effect",
 }

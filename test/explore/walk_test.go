@@ -69,7 +69,7 @@ func TestRandomWalks(t *testing.T) {
 			path = append(path, a)
 			w.do(a)
 			if w.broken != nil {
-				s := search{found: w.broken, story: tell(&wild, path)}
+				s := search{found: w.broken, story: describePath(&wild, path)}
 				require.Failf(t, "a promise is broken", "seed %d: %s", *seed+uint64(n), s.verdict())
 			}
 		}

@@ -37,14 +37,14 @@ type world struct {
 	procs      [2]process
 	// started counts the consumer connections.
 	started uint64
-	// known are the connections that the replicator has heard of last.
+	// known are the connections that the replicator has learned of last.
 	known [2]*dcp.RawConn
 	// open are the calls that the connection machine has received and not yet answered.
 	open []dcp.RawCall
 	// restart is what the supervisor does next.
 	restart []restartStep
-	// toldUp and toldLost record the events of this incarnation so far.
-	toldUp, toldLost bool
+	// reportedUp and reportedLost record the events of this incarnation so far.
+	reportedUp, reportedLost bool
 	// lost is set when the producer's socket failed: its connection exits first.
 	lost bool
 	// toConn and toReplicator are messages between the two processes.
@@ -89,8 +89,8 @@ type caller struct {
 	since   int
 	// alone means that no other call has involved the same vbuckets meanwhile.
 	alone bool
-	// told means that the connection machine has answered or, for a stop, has received the request.
-	told bool
+	// reported means that the connection machine has answered or, for a stop, has received the request.
+	reported bool
 	// causes are the events since the call that may justify an error, by vbucket.
 	causes [maxVBs]cause
 	// fenced is the last incarnation whose streams a fence is about.
@@ -180,7 +180,7 @@ func role(side relay.Side) string {
 	return dcp.RoleProducer
 }
 
-func (w *world) joined() bool { return w.conn != nil && w.conn.Phase() != "connecting" && !w.lost }
+func (w *world) isJoined() bool { return w.conn != nil && w.conn.Phase() != "connecting" && !w.lost }
 
 // traffic is what a tick sees when nothing but seen has moved.
 func (w *world) traffic(full bool) dcp.RawTraffic {
@@ -297,11 +297,11 @@ func (w *world) deliverToReplicator() {
 		w.cause |= causeCrash
 		w.cellR(w.downEvent(m))
 		w.performR(w.machineR().Down(role(m.role), m.conn, m.reason, w.time()))
-		w.tally.count(invNews)
-		if !errors.Is(m.reason, actors.Shutdown) && !w.toldLost {
-			w.failf(invNews, "nobody is told that the link is lost")
+		w.tally.count(invEvents)
+		if !errors.Is(m.reason, actors.Shutdown) && !w.reportedLost {
+			w.failf(invEvents, "nobody is told that the link is lost")
 		}
-		if m.role == relay.Consumer && w.stopper.waiting && w.stopper.told {
+		if m.role == relay.Consumer && w.stopper.waiting && w.stopper.reported {
 			w.answerStop(m.reason)
 		}
 	case mailAnswer:
@@ -366,7 +366,7 @@ func (w *world) performR(effects []dcp.RawEffect) {
 			w.reply(e)
 		case dcp.RawPublish:
 			w.sayf("the replicator publishes %T", e.Event)
-			w.published(e.Event)
+			w.checkEvent(e.Event)
 		case dcp.RawCloseConsumer:
 			w.tally.count(invCrash)
 			if !w.fencer.waiting {
@@ -381,21 +381,21 @@ func (w *world) performR(effects []dcp.RawEffect) {
 	}
 }
 
-// published checks an event of the replication: each incarnation is reported up once and lost once.
-func (w *world) published(e dcp.Event) {
-	w.tally.count(invNews)
-	told := &w.toldLost
+// checkEvent checks an event of the replication: each incarnation is reported up once and lost once.
+func (w *world) checkEvent(e dcp.Event) {
+	w.tally.count(invEvents)
+	reported := &w.reportedLost
 	switch e.(type) {
 	case dcp.ConsumerStarted:
-		w.toldUp, w.toldLost = false, false
+		w.reportedUp, w.reportedLost = false, false
 		return
 	case dcp.ReplicationUp:
-		told = &w.toldUp
+		reported = &w.reportedUp
 	}
-	if *told {
-		w.failf(invNews, "%T is told twice", e)
+	if *reported {
+		w.failf(invEvents, "%T is told twice", e)
 	}
-	*told = true
+	*reported = true
 }
 
 // performC carries out the connection machine's effects. It reports whether the machine has crashed.
@@ -404,15 +404,15 @@ func (w *world) performC(effects []dcp.RawEffect) (reason error) {
 		switch e := e.(type) {
 		case dcp.RawInject:
 			w.sayf("   the connection sends %v to the %v", inWords(e.Frame), e.To)
-			w.referee.injected(w, e.To, e.Frame)
+			w.referee.handleInjected(w, e.To, e.Frame)
 			w.carry(e.To, e.Frame)
 		case dcp.RawAnswer:
 			w.closeCall(e.Call)
-			w.referee.answered(w, e)
+			w.referee.checkAnswer(w, e)
 			w.mailToReplicator(message{kind: mailAnswer, call: e.Call, errs: e.Errs})
 		case dcp.RawStreamEnded:
 			w.sayf("   the connection tells that the stream of vb %d ended: %v", e.VB, e.Reason)
-			w.referee.published(w, e)
+			w.referee.checkEvent(w, e)
 		case dcp.RawWatch:
 		case dcp.RawShutDone:
 			w.mailToReplicator(message{kind: mailShutDone, call: e.Call})
@@ -494,7 +494,7 @@ func (w *world) stop() {
 		w.answerStop(nil)
 		return
 	}
-	w.stopper.told = true
+	w.stopper.reported = true
 	w.mailToConn(message{kind: mailShut, call: w.stopper.id})
 }
 
@@ -569,7 +569,7 @@ func (w *world) reply(e dcp.RawReply) {
 		w.sayf("caller %d is answered: %s", i, words(func() string { return describeReply(e) }))
 		w.tally.count(invCause)
 		switch {
-		case e.Err == nil && !c.told:
+		case e.Err == nil && !c.reported:
 			w.failf(invTruth, "caller %d is told what the connection did not say", i)
 		case e.Err != nil && reasonOfAll(e.Err)&w.cause == 0:
 			w.failf(invCause, "caller %d gets an error without its cause: %v", i, e.Err)

@@ -45,14 +45,14 @@ func TestARunningNodeRedirectsItsClientsOnceItIsFailedOver(t *testing.T) {
 		require.NoError(t, w.FailOver("n0").Err)
 		text, err := w.Client("n0").ClusterConfig(w.Ctx)
 		require.NoError(t, err)
-		var told struct {
+		var reported struct {
 			Table struct {
 				Servers []string `json:"serverList"`
 				Map     [][]int  `json:"vBucketMap"`
 			} `json:"vBucketServerMap"`
 		}
-		require.NoError(t, json.Unmarshal(text, &told))
-		assert.Contains(t, told.Table.Servers, w.Nodes["n0"].Addr())
+		require.NoError(t, json.Unmarshal(text, &reported))
+		assert.Contains(t, reported.Table.Servers, w.Nodes["n0"].Addr())
 		now := w.Map()
 		sent := func() (away int) {
 			for vb, chain := range old {
@@ -61,7 +61,7 @@ func TestARunningNodeRedirectsItsClientsOnceItIsFailedOver(t *testing.T) {
 				}
 				_, err := w.Client("n0").Set(w.Ctx, uint16(vb), "k", nil, 0, 0, 0)
 				require.ErrorIs(t, err, mcbp.StatusNotMyVBucket, "vb %d", vb)
-				assert.Equal(t, w.Nodes[now[vb].Active()].Addr(), told.Table.Servers[told.Table.Map[vb][0]], "vb %d", vb)
+				assert.Equal(t, w.Nodes[now[vb].Active()].Addr(), reported.Table.Servers[reported.Table.Map[vb][0]], "vb %d", vb)
 				away++
 			}
 			return away

@@ -31,10 +31,10 @@ const (
 )
 
 // keepOld copies the folder to old, for the tests of what its keys and secrets can still do.
-func (c *busy) keepOld() { c.run("rm -rf old; cp -a cluster old") }
+func (c *busyCluster) keepOld() { c.run("rm -rf old; cp -a cluster old") }
 
 // updateClients connects the application again, with the CAs that the folder has now.
-func (c *busy) updateClients() {
+func (c *busyCluster) updateClients() {
 	inner := c.t
 	c.t = c.test // it outlasts this step
 	cluster := c.cluster()
@@ -45,7 +45,7 @@ func (c *busy) updateClients() {
 }
 
 // present connects to a port with a certificate and key from the operator's machine, whatever the server's own certificate is.
-func (c *busy) present(pair, address string) *tls.Conn {
+func (c *busyCluster) present(pair, address string) *tls.Conn {
 	own, err := tls.LoadX509KeyPair(filepath.Join(c.dir, pair+".pem"), filepath.Join(c.dir, pair+".key"))
 	require.NoError(c.t, err)
 	conn, err := (&tls.Dialer{Config: &tls.Config{
@@ -59,7 +59,7 @@ func (c *busy) present(pair, address string) *tls.Conn {
 }
 
 // accepts reports whether an agent or a member of etcd accepts a certificate. With TLS 1.3, that only shows in its first answer.
-func (c *busy) accepts(pair, address string) bool {
+func (c *busyCluster) accepts(pair, address string) bool {
 	conn := c.present(pair, address)
 	defer conn.Close()
 	require.NoError(c.t, conn.SetDeadline(time.Now().Add(time.Minute)))
@@ -70,7 +70,7 @@ func (c *busy) accepts(pair, address string) bool {
 }
 
 // requireOnlyNewCAs requires that no key of the folder old opens a port, and that no port presents a certificate from its CA.
-func (c *busy) requireOnlyNewCAs(hosts ...*host) {
+func (c *busyCluster) requireOnlyNewCAs(hosts ...*host) {
 	c.t.Helper()
 	assert.Equal(c.t, 1, strings.Count(c.read("cluster/_access/ca.pem"), "BEGIN"))
 	assert.NotContains(c.t, c.read("old/n0/ca.pem"), c.read("cluster/_access/ca.pem"))
@@ -87,14 +87,14 @@ func (c *busy) requireOnlyNewCAs(hosts ...*host) {
 		}
 		for _, port := range ports {
 			presented := c.present("cluster/n0/manager", net.JoinHostPort(h.address(), port)).ConnectionState().PeerCertificates[0]
-			_, err := presented.Verify(x509.VerifyOptions{Roots: c.trusted(), DNSName: h.address()})
+			_, err := presented.Verify(x509.VerifyOptions{Roots: c.trustedCAs(), DNSName: h.address()})
 			assert.NoError(c.t, err, "%s:%s", h.address(), port)
 		}
 	}
 }
 
 // worksAfresh requires that commands work on every machine, and that new connections do: those of an SDK, and those of a restarted agent.
-func (c *busy) worksAfresh(restarted *host) {
+func (c *busyCluster) worksAfresh(restarted *host) {
 	restarted.run("systemctl restart shearpin-agent")
 	for _, h := range c.hosts[:3] {
 		h.shearpin("wait --healthy")
@@ -105,13 +105,13 @@ func (c *busy) worksAfresh(restarted *host) {
 	require.NoError(c.t, cluster.Close(nil))
 }
 
-// interruptRunbook runs the script of a runbook as [site.interrupt] does.
-func (c *busy) interruptRunbook(title string, stopped func()) {
+// interruptRunbook runs the script of a runbook as [deployment.interrupt] does.
+func (c *busyCluster) interruptRunbook(title string, stopped func()) {
 	c.then(title, func() { c.interrupt(scriptOf(c.t, title), stopped) })
 }
 
 // replaceCAs follows the runbooks.
-func (c *busy) replaceCAs() {
+func (c *busyCluster) replaceCAs() {
 	c.keepOld()
 	c.runbook(trustBoth, "", noTrouble)
 	c.updateClients()
@@ -122,12 +122,12 @@ func (c *busy) replaceCAs() {
 }
 
 // requireOnlyNewSecrets requires that the password and the tokens of the folder work, and that those of the folder old don't.
-func (c *busy) requireOnlyNewSecrets(user string) {
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted()}, DisableKeepAlives: true}, Timeout: timeout}
+func (c *busyCluster) requireOnlyNewSecrets(user string) {
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trustedCAs()}, DisableKeepAlives: true}, Timeout: timeout}
 	for folder, valid := range map[string]bool{"old": false, "cluster": true} {
 		secret := func(name string) string { return strings.TrimSpace(c.read(folder + "/_private/" + name)) }
 		for _, h := range c.hosts {
-			at := kv.Endpoint{Addr: h.address() + ":11207", Credentials: kv.Credentials{User: user, Password: secret("password")}, TLS: &tls.Config{RootCAs: c.trusted()}}
+			at := kv.Endpoint{Addr: h.address() + ":11207", Credentials: kv.Credentials{User: user, Password: secret("password")}, TLS: &tls.Config{RootCAs: c.trustedCAs()}}
 			if engine, err := kv.Connect(c.t.Context(), at, ""); valid {
 				require.NoError(c.t, err)
 				require.NoError(c.t, engine.Close())
@@ -170,7 +170,7 @@ func TestCAsAndSecretsAreReplacedWithInterruptionsAtEveryStep(t *testing.T) {
 }
 
 // refuses requires that a runbook's script refuses to run, and changes no machine that is up.
-func (c *busy) refuses(title, reason string) {
+func (c *busyCluster) refuses(title, reason string) {
 	c.t.Helper()
 	files := func() (all string) {
 		for _, h := range c.hosts {
@@ -181,9 +181,9 @@ func (c *busy) refuses(title, reason string) {
 		return all
 	}
 	before := files()
-	said, err := c.try(runbooks(c.t)[title])
-	require.Error(c.t, err, said)
-	assert.Contains(c.t, said, reason)
+	output, err := c.try(runbooks(c.t)[title])
+	require.Error(c.t, err, output)
+	assert.Contains(c.t, output, reason)
 	assert.Equal(c.t, before, files())
 }
 
@@ -270,7 +270,7 @@ func TestTheOnlyManagerGetsANewCAWhileAMachineJoins(t *testing.T) {
 }
 
 // expire lets the CAs and all certificates expire.
-func (c *busy) expire() {
+func (c *busyCluster) expire() {
 	end := time.Now().Add(20 * time.Second)
 	for _, name := range []string{"cluster/_private/ca", "cluster/_private/etcd/ca"} {
 		path := filepath.Join(c.dir, name)
@@ -292,9 +292,9 @@ func TestCAsThatHaveExpiredAreReplaced(t *testing.T) {
 	for _, h := range c.hosts {
 		h.run("systemctl restart shearpin")
 	}
-	said, err := c.hosts[0].try("cd /etc/shearpin; shearpin etcd --timeout 5s")
+	output, err := c.hosts[0].try("cd /etc/shearpin; shearpin etcd --timeout 5s")
 	require.Error(t, err)
-	require.Contains(t, said, "expired")
+	require.Contains(t, output, "expired")
 	c.follow(trustBoth, "")
 	c.updateClients()
 	c.runbook(switchCAs, "", noTrouble)

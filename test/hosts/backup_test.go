@@ -15,10 +15,10 @@ import (
 )
 
 func TestTheNightlyBackupCanBeRestored(t *testing.T) {
-	s := newSite(t, 1)
-	h := s.hosts[0]
+	d := newDeployment(t, 1)
+	h := d.hosts[0]
 	h.install()
-	s.run(strings.Replace(initCommands(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1))
+	d.run(strings.Replace(initCommands(t), " --host n1=10.0.0.2 --host n2=10.0.0.3", "", 1))
 	h.shearpin("buckets create my-stock --vbuckets 8 --replicas 0") // systemd gives a dash in an instance name a meaning of its own
 	h.run(strings.Replace(block(t, "backup.md", "shearpin-backup@"), "orders", "my-stock", 1))
 	assert.Contains(t, h.run("systemctl list-timers"), "shearpin-backup@my-stock.service")
@@ -38,7 +38,7 @@ func TestTheNightlyBackupCanBeRestored(t *testing.T) {
 	assert.Contains(t, h.shearpin("backup check /var/lib/shearpin-backup/-5%.off"), "complete")
 
 	// On the operator's machine, these commands find the folder that init wrote.
-	assert.Contains(t, s.run("shearpin set my-stock key other; shearpin backup create-cluster saved; shearpin get my-stock key"), "other")
+	assert.Contains(t, d.run("shearpin set my-stock key other; shearpin backup create-cluster saved; shearpin get my-stock key"), "other")
 
 	h.run("dpkg --purge shearpin")
 	assert.NotContains(t, h.run("systemctl list-timers --all; ls /etc/systemd/system/timers.target.wants"), "shearpin")
@@ -80,23 +80,23 @@ func TestALostClusterComesBackFromTheNightlyFolder(t *testing.T) {
 	users := h.shearpin("users")
 	assert.Contains(t, h.shearpin("status"), "no backup has been made yet")
 
-	c.step("the timer backs up, and Prometheus notices a failure", func(s *site) {
-		h.run(block(s.t, "backup.md", "shearpin-backup.timer"))
-		assert.Contains(s.t, h.run("systemctl list-timers"), "shearpin-backup.service")
+	c.step("the timer backs up, and Prometheus notices a failure", func(d *deployment) {
+		h.run(block(d.t, "backup.md", "shearpin-backup.timer"))
+		assert.Contains(d.t, h.run("systemctl list-timers"), "shearpin-backup.service")
 		eachShopDocument(old, 0, documents/2, write)
 		h.run("systemctl start shearpin-backup.service")
-		assert.Empty(s.t, h.run("find "+folder+" -perm /077"))
+		assert.Empty(d.t, h.run("find "+folder+" -perm /077"))
 		eachShopDocument(old, documents/2, documents, write)
 
-		s.startPrometheus()
+		d.startPrometheus()
 		began := time.Now()
-		s.awaitSeries(began, 2, "time() - shearpin_backup_completed_timestamp_seconds < 600")
+		d.awaitSeries(began, 2, "time() - shearpin_backup_completed_timestamp_seconds < 600")
 		h.run("mount --bind -o ro " + folder + "/buckets/stock " + folder + "/buckets/stock")
 		h.run("! systemctl start shearpin-backup.service")
-		s.awaitSeries(began, 1, `ALERTS{alertstate="firing",alertname="ShearpinBackupFailed",bucket="stock"}`)
-		assert.Regexp(s.t, "stock was last backed up at .*; the last attempt failed", h.shearpin("status"))
+		d.awaitSeries(began, 1, `ALERTS{alertstate="firing",alertname="ShearpinBackupFailed",bucket="stock"}`)
+		assert.Regexp(d.t, "stock was last backed up at .*; the last attempt failed", h.shearpin("status"))
 		h.run("umount " + folder + "/buckets/stock; systemctl start shearpin-backup.service")
-		s.awaitSeries(began, 0, `ALERTS{alertname=~"ShearpinBackup.*"}`)
+		d.awaitSeries(began, 0, `ALERTS{alertname=~"ShearpinBackup.*"}`)
 	})
 
 	offsite := filepath.Join(t.TempDir(), "backups")

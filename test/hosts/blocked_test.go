@@ -15,7 +15,7 @@ import (
 )
 
 // No node can take one of the missing replicas. The rebuild must build the others, and that one as soon as any engine has been restarted.
-func (p *partitioned) blockedRebuild() {
+func (p *partitionedCluster) blockedRebuild() {
 	operator, lost := p.hosts[0], p.hosts[3]
 	chains := p.chains(operator)
 	vb := slices.IndexFunc(chains, func(c vbmap.Chain) bool { return c.Contains(lost.node()) })
@@ -43,11 +43,11 @@ func (p *partitioned) blockedRebuild() {
 		p.eventually(func(c *assert.CollectT) { assert.Zero(c, p.unreadable()) }) // the last poll may be older than the restart
 	}
 	p.writeEverywhere("rebuilt")
-	p.mendAndAddBack(lost)
+	p.healAndAddBack(lost)
 }
 
 // tryToBlock closes a connection while the engine loads a vbucket's files for it. Engine 8.0 then often refuses the vbucket until it is restarted.
-func (p *partitioned) tryToBlock(h, source *host, vb uint16) (blocked bool) {
+func (p *partitionedCluster) tryToBlock(h, source *host, vb uint16) (blocked bool) {
 	ctx, client, loader := p.t.Context(), p.connect(h), p.connect(h)
 	require.NoError(p.t, client.DownloadSnapshot(ctx, vb, p.endpoint(source)))
 	p.eventually(func(c *assert.CollectT) {

@@ -23,12 +23,12 @@ type forecast struct {
 }
 
 // askToRecover doesn't confirm, and requires that nothing changes.
-func (c *busy) askToRecover(args string) (f forecast, said string) {
-	said = c.run("cp -r cluster before; ! shearpin machines recover " + args + "; diff -r before cluster; rm -r before")
-	require.Contains(c.t, said, "nothing has changed")
-	c.t.Log(said)
+func (c *busyCluster) askToRecover(args string) (f forecast, output string) {
+	output = c.run("cp -r cluster before; ! shearpin machines recover " + args + "; diff -r before cluster; rm -r before")
+	require.Contains(c.t, output, "nothing has changed")
+	c.t.Log(output)
 	f.emptied, f.mayLack = map[int]bool{}, map[int]bool{}
-	for _, line := range regexp.MustCompile(`orders: \d+ of (\d+) vbuckets .*(EMPTY|may lack changes): (\S+)`).FindAllStringSubmatch(said, -1) {
+	for _, line := range regexp.MustCompile(`orders: \d+ of (\d+) vbuckets .*(EMPTY|may lack changes): (\S+)`).FindAllStringSubmatch(output, -1) {
 		f.vbuckets, _ = strconv.Atoi(line[1])
 		named := f.mayLack
 		if line[2] == "EMPTY" {
@@ -43,12 +43,12 @@ func (c *busy) askToRecover(args string) (f forecast, said string) {
 			}
 		}
 	}
-	require.NotEmpty(c.t, f.mayLack, said)
-	return f, said
+	require.NotEmpty(c.t, f.mayLack, output)
+	return f, output
 }
 
 // missing returns the writes that are gone, and requires that the forecast has named their vbuckets.
-func (c *busy) missing(f forecast, writes []int) (gone []int) {
+func (c *busyCluster) missing(f forecast, writes []int) (gone []int) {
 	for _, n := range writes {
 		key := fmt.Sprint("load", n)
 		if _, err := c.documents.Get(key, nil); !errors.Is(err, gocb.ErrDocumentNotFound) {
@@ -63,7 +63,7 @@ func (c *busy) missing(f forecast, writes []int) (gone []int) {
 }
 
 // acceptLoss checks all writes so far against the forecast. Later checks only cover later writes.
-func (c *busy) acceptLoss(f forecast) {
+func (c *busyCluster) acceptLoss(f forecast) {
 	writes := c.writes()
 	c.t.Logf("%d of %d durable writes are lost, all in vbuckets that were named", len(c.missing(f, writes)), len(writes))
 	c.mu.Lock()
@@ -71,7 +71,7 @@ func (c *busy) acceptLoss(f forecast) {
 	c.acknowledged = c.acknowledged[len(writes):]
 }
 
-func (c *busy) awaitWrites(count int) []int {
+func (c *busyCluster) awaitWrites(count int) []int {
 	c.eventually(func(t *assert.CollectT) { assert.GreaterOrEqual(t, len(c.writes()), count) })
 	return c.writes()
 }
@@ -88,8 +88,8 @@ func TestTwoMachinesAreLostAndComeBack(t *testing.T) {
 	c.spare()
 	c.spare()
 	c.awaitStatus("shearpin machines recover NAME,NAME")
-	f, said := c.askToRecover(args)
-	assert.Contains(t, said, "taken from the surviving member of etcd")
+	f, output := c.askToRecover(args)
+	assert.Contains(t, output, "taken from the surviving member of etcd")
 
 	c.then("the recovery", func() {
 		c.run("cp -a cluster stale")
@@ -161,8 +161,8 @@ func TestASurvivorWithoutEtcdRecoversAloneAndGrowsLater(t *testing.T) {
 	c.hosts[0].run("systemctl start shearpin-backup.service; systemctl stop shearpin-etcd; rm -r /var/lib/shearpin-etcd/member")
 	c.hosts[1].cut()
 	c.hosts[2].cut()
-	f, said := c.askToRecover("n1,n2")
-	assert.Contains(t, said, "taken from /var/lib/shearpin-cluster-backup")
+	f, output := c.askToRecover("n1,n2")
+	assert.Contains(t, output, "taken from /var/lib/shearpin-cluster-backup")
 	c.run("echo yes | shearpin machines recover --script n1,n2")
 	c.killAtEveryStep("shearpin machines recover --yes n1,n2")
 	c.acceptLoss(f)

@@ -37,29 +37,29 @@ func TestTheTutorialClusterSurvivesFaults(t *testing.T) {
 		{"all hosts reboot", false, (*tutorial).reboot},
 		{"all hosts lose power", false, (*tutorial).powerCut},
 	} {
-		c.step(step.name, func(s *site) {
-			needs.That(s.t, !step.realEngine || *engine != "", "-engine")
+		c.step(step.name, func(d *deployment) {
+			needs.That(d.t, !step.realEngine || *engine != "", "-engine")
 			step.run(c)
 			c.awaitHealthy()
 			c.write(c.connect())
 		})
 	}
-	c.step("the package is purged", (*site).purge)
+	c.step("the package is purged", (*deployment).purge)
 }
 
-func (s *site) awaitHealthy() { s.hosts[0].shearpin("wait --healthy") }
+func (d *deployment) awaitHealthy() { d.hosts[0].shearpin("wait --healthy") }
 
 // awaitStatus waits until status prints the given text.
-func (s *site) awaitStatus(text string) {
-	s.eventually(func(c *assert.CollectT) {
-		said, _ := s.hosts[0].try("cd /etc/shearpin; shearpin status") // its exit status is not the point
-		assert.Contains(c, strings.Join(strings.Fields(said), " "), text)
+func (d *deployment) awaitStatus(text string) {
+	d.eventually(func(c *assert.CollectT) {
+		output, _ := d.hosts[0].try("cd /etc/shearpin; shearpin status") // its exit status is not the point
+		assert.Contains(c, strings.Join(strings.Fields(output), " "), text)
 	})
 }
 
 // managers returns the host of the leader, and what the other managers answer.
 func (c *tutorial) managers() (leader *host, standbys []string) {
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted()}, DisableKeepAlives: true}, Timeout: timeout}
+	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trustedCAs()}, DisableKeepAlives: true}, Timeout: timeout}
 	for _, h := range c.hosts {
 		url := "https://" + h.address() + ":8092"
 		request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, url+"/api/v1/status", http.NoBody)
@@ -98,9 +98,9 @@ func (c *tutorial) buckets() {
 	all, err := c.cluster().Buckets().GetAllBuckets(nil)
 	require.NoError(c.t, err)
 	assert.Contains(c.t, all, "orders")
-	c.step("the Node SDK", func(s *site) {
-		needs.That(s.t, *nodeModules != "", "-node-modules")
-		assert.Equal(s.t, "orders 1\n", c.run(`NODE_PATH=$1 node -e "$2" "$3" "$4"`, *nodeModules, nodeProgram, c.seeds, c.password))
+	c.step("the Node SDK", func(d *deployment) {
+		needs.That(d.t, *nodeModules != "", "-node-modules")
+		assert.Equal(d.t, "orders 1\n", c.run(`NODE_PATH=$1 node -e "$2" "$3" "$4"`, *nodeModules, nodeProgram, c.seeds, c.password))
 	})
 }
 
@@ -110,7 +110,7 @@ func (c *tutorial) nearlyFull() {
 	c.hosts[0].shearpin("buckets create stock --vbuckets 6 --replicas 0")
 	for _, h := range c.hosts {
 		login := kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(c.read("cluster/n0/password"))}
-		client, err := kv.Connect(c.t.Context(), kv.Endpoint{Addr: h.address() + ":11206", Credentials: login, TLS: &tls.Config{RootCAs: c.trusted()}}, "stock")
+		client, err := kv.Connect(c.t.Context(), kv.Endpoint{Addr: h.address() + ":11206", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()}}, "stock")
 		require.NoError(c.t, err)
 		const flush = "\x00\x00\x00\x01" // the category of the setting
 		answer, err := client.Do(c.t.Context(), &mcbp.Packet{Opcode: mcbp.OpSetParam, Extras: []byte(flush), Key: []byte("backfill_mem_threshold"), Value: []byte("0")})
@@ -154,9 +154,9 @@ func (h *host) configure(settings string) {
 func (c *tutorial) settings() {
 	h := c.hosts[1]
 	h.configure(`{"max_connections": "70000"}`)
-	said, err := h.try("cd /etc/shearpin; shearpin agent --check")
+	output, err := h.try("cd /etc/shearpin; shearpin agent --check")
 	require.Error(c.t, err)
-	assert.Contains(c.t, said, "max_connections must be a whole number")
+	assert.Contains(c.t, output, "max_connections must be a whole number")
 	c.awaitStatus("max_connections must be a whole number")
 
 	h.configure(`{"logger": {"cyclesize": 1000000}}`)
@@ -173,7 +173,7 @@ func (c *tutorial) connections() {
 	c.write(documents)
 	c.eventually(func(t *assert.CollectT) {
 		for range 20 {
-			conn, err := (&tls.Dialer{Config: &tls.Config{RootCAs: c.trusted()}}).DialContext(c.t.Context(), "tcp", h.address()+":11207")
+			conn, err := (&tls.Dialer{Config: &tls.Config{RootCAs: c.trustedCAs()}}).DialContext(c.t.Context(), "tcp", h.address()+":11207")
 			if err != nil {
 				return
 			}
@@ -209,12 +209,12 @@ func (c *tutorial) powerCut() {
 	c.hosts[0].awaitLogin()
 }
 
-func (s *site) purge() {
+func (d *deployment) purge() {
 	const running = "ps -o args= -u shearpin || true"
-	s.hosts[0].run(`printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d; dpkg --remove shearpin`)
-	assert.Contains(s.t, s.hosts[0].run(running), "shearpin agent", "policy-rc.d forbids stopping it")
+	d.hosts[0].run(`printf '#!/bin/sh\nexit 101\n' > /usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d; dpkg --remove shearpin`)
+	assert.Contains(d.t, d.hosts[0].run(running), "shearpin agent", "policy-rc.d forbids stopping it")
 
-	s.hosts[1].run("dpkg --purge shearpin")
-	assert.Empty(s.t, s.hosts[1].run(running))
-	assert.Empty(s.t, s.hosts[1].run("find /etc/systemd -name 'shearpin*'"))
+	d.hosts[1].run("dpkg --purge shearpin")
+	assert.Empty(d.t, d.hosts[1].run(running))
+	assert.Empty(d.t, d.hosts[1].run("find /etc/systemd -name 'shearpin*'"))
 }

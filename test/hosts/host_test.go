@@ -18,8 +18,8 @@ import (
 // timeout bounds every command and every wait. It is longer than the timeout of `shearpin wait`.
 const timeout = 6 * time.Minute
 
-// site is the operator's folder and the hosts. All sites use the same addresses, so tests don't run in parallel.
-type site struct {
+// deployment is the operator's folder and the hosts. All clusters use the same addresses, so tests don't run in parallel.
+type deployment struct {
 	t     *testing.T
 	dir   string
 	hosts []*host
@@ -29,41 +29,43 @@ type site struct {
 
 // host is a machine. Its disk is an overlay on the base system.
 type host struct {
-	site   *site
-	number int
-	dir    string
+	deployment *deployment
+	number     int
+	dir        string
 	// running is the script that boots it, nil if it is off.
 	running *exec.Cmd
 }
 
-// newSite boots hosts that have the engine. The packages are in /root, but not installed.
-func newSite(t *testing.T, hosts int) *site { return (&site{t: t, dir: t.TempDir()}).boot(hosts) }
-
-// newCloud is newSite with hosts that don't let root log in, and have a noisy shell.
-func newCloud(t *testing.T, hosts int) *site {
-	return (&site{t: t, dir: t.TempDir(), cloud: true}).boot(hosts)
+// newDeployment boots hosts that have the engine. The packages are in /root, but not installed.
+func newDeployment(t *testing.T, hosts int) *deployment {
+	return (&deployment{t: t, dir: t.TempDir()}).boot(hosts)
 }
 
-func (s *site) boot(hosts int) *site {
+// newCloud is newDeployment with hosts that don't let root log in, and have a noisy shell.
+func newCloud(t *testing.T, hosts int) *deployment {
+	return (&deployment{t: t, dir: t.TempDir(), cloud: true}).boot(hosts)
+}
+
+func (d *deployment) boot(hosts int) *deployment {
 	for range hosts {
-		s.addHost(s.t)
+		d.addHost(d.t)
 	}
-	for _, h := range s.hosts {
+	for _, h := range d.hosts {
 		h.awaitLogin()
 	}
-	return s
+	return d
 }
 
 // addHost boots the next host, which lasts as long as a test.
-func (s *site) addHost(t *testing.T) *host {
-	h := &host{site: s, number: len(s.hosts) + 1, dir: t.TempDir()}
-	s.hosts = append(s.hosts, h)
-	h.setUp(s.makeDisk())
+func (d *deployment) addHost(t *testing.T) *host {
+	h := &host{deployment: d, number: len(d.hosts) + 1, dir: t.TempDir()}
+	d.hosts = append(d.hosts, h)
+	h.setUp(d.makeDisk())
 	t.Cleanup(func() {
 		h.cut()
 		if t.Failed() {
-			said, err := exec.CommandContext(context.Background(), "journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
-			t.Logf("the journal of %s (%v):\n%s", h.address(), err, said)
+			output, err := exec.CommandContext(context.Background(), "journalctl", "--root", h.dir+"/root", "-n", "60", "-u", "shearpin*").CombinedOutput()
+			t.Logf("the journal of %s (%v):\n%s", h.address(), err, output)
 		}
 		h.setUp(`umount "$DIR/root"`)
 	})
@@ -74,42 +76,42 @@ func (s *site) addHost(t *testing.T) *host {
 // reinstall gives the host an empty disk, and installs the packages.
 func (h *host) reinstall() {
 	h.cut()
-	h.setUp(`cd "$DIR"; umount root; rm -r root upper work` + h.site.makeDisk())
+	h.setUp(`cd "$DIR"; umount root; rm -r root upper work` + h.deployment.makeDisk())
 	h.boot()
 	h.awaitLogin()
 	h.install()
 }
 
-// step runs a subtest on the site, and ends the test if it fails.
-func (s *site) step(name string, run func(*site)) {
-	outer := s.t
-	defer func() { s.t = outer }()
-	if !outer.Run(name, func(t *testing.T) { s.t = t; run(s) }) {
+// step runs a subtest on the cluster, and ends the test if it fails.
+func (d *deployment) step(name string, run func(*deployment)) {
+	outer := d.t
+	defer func() { d.t = outer }()
+	if !outer.Run(name, func(t *testing.T) { d.t = t; run(d) }) {
 		outer.FailNow()
 	}
 }
 
 // try types commands on the operator's machine, and returns all that they print.
-func (s *site) try(commands string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
+func (d *deployment) try(commands string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(d.t.Context(), timeout)
 	defer cancel()
 	shell := exec.CommandContext(ctx, "sh", append([]string{"-ec", commands, "sh"}, args...)...)
-	shell.Dir, shell.WaitDelay = s.dir, time.Second
-	said, err := shell.CombinedOutput()
-	return string(said), err
+	shell.Dir, shell.WaitDelay = d.dir, time.Second
+	output, err := shell.CombinedOutput()
+	return string(output), err
 }
 
 // run is try for commands that must succeed.
-func (s *site) run(commands string, args ...string) string {
-	s.t.Helper()
-	said, err := s.try(commands, args...)
-	require.NoError(s.t, err, "%s %q\n%s", commands, args, said)
-	return said
+func (d *deployment) run(commands string, args ...string) string {
+	d.t.Helper()
+	output, err := d.try(commands, args...)
+	require.NoError(d.t, err, "%s %q\n%s", commands, args, output)
+	return output
 }
 
-func (s *site) eventually(condition func(*assert.CollectT)) {
-	s.t.Helper()
-	require.EventuallyWithT(s.t, condition, timeout, 500*time.Millisecond)
+func (d *deployment) eventually(condition func(*assert.CollectT)) {
+	d.t.Helper()
+	require.EventuallyWithT(d.t, condition, timeout, 500*time.Millisecond)
 }
 
 func (h *host) address() string { return fmt.Sprint("10.0.0.", h.number) }
@@ -117,31 +119,31 @@ func (h *host) address() string { return fmt.Sprint("10.0.0.", h.number) }
 // try types commands on the host, as root.
 func (h *host) try(commands string) (string, error) {
 	login := "root@"
-	if h.site.cloud {
+	if h.deployment.cloud {
 		login = "tester@"
 	}
-	return h.site.try(`ssh "$1" "set -e; $2"`, login+h.address(), commands)
+	return h.deployment.try(`ssh "$1" "set -e; $2"`, login+h.address(), commands)
 }
 
 func (h *host) run(commands string) string {
-	h.site.t.Helper()
-	said, err := h.try(commands)
-	require.NoError(h.site.t, err, "%s: %s\n%s", h.address(), commands, said)
-	return said
+	h.deployment.t.Helper()
+	output, err := h.try(commands)
+	require.NoError(h.deployment.t, err, "%s: %s\n%s", h.address(), commands, output)
+	return output
 }
 
 // shearpin runs a command where it finds the manager.
 func (h *host) shearpin(args string) string {
-	h.site.t.Helper()
+	h.deployment.t.Helper()
 	return h.run("cd /etc/shearpin; shearpin " + args)
 }
 
-func (h *host) install() { h.run(block(h.site.t, "install.md", "dpkg -i")) }
+func (h *host) install() { h.run(block(h.deployment.t, "install.md", "dpkg -i")) }
 
 func (h *host) awaitLogin() {
-	h.site.eventually(func(c *assert.CollectT) {
-		said, err := h.try("test ! -e /run/rebooting")
-		assert.NoError(c, err, said)
+	h.deployment.eventually(func(c *assert.CollectT) {
+		output, err := h.try("test ! -e /run/rebooting")
+		assert.NoError(c, err, output)
 	})
 }
 
@@ -154,15 +156,15 @@ func (h *host) environment() []string {
 }
 
 func (h *host) setUp(text string) {
-	h.site.t.Helper()
-	require.NoError(h.site.t, script(text, h.environment()...))
+	h.deployment.t.Helper()
+	require.NoError(h.deployment.t, script(text, h.environment()...))
 }
 
 func (h *host) boot() {
 	h.setUp(plugIn)
 	h.running = exec.CommandContext(context.Background(), "sh", "-euc", powerOn)
 	h.running.Env = append(os.Environ(), h.environment()...)
-	require.NoError(h.site.t, h.running.Start())
+	require.NoError(h.deployment.t, h.running.Start())
 }
 
 // cut disconnects the network and then powers the machine off, so that peers get no notice. Unlike in a real power cut, the page cache survives.
@@ -171,7 +173,7 @@ func (h *host) cut() {
 		return
 	}
 	h.unplug()
-	require.Error(h.site.t, h.running.Wait(), "the host was not running")
+	require.Error(h.deployment.t, h.running.Wait(), "the host was not running")
 	h.running = nil
 }
 
@@ -179,7 +181,7 @@ func (h *host) cut() {
 func (h *host) shutDown() {
 	h.run("systemd-run --quiet --on-active=1 --timer-property=AccuracySec=1ms systemctl poweroff") // after ssh has returned
 	h.setUp(awaitOff)
-	require.NoError(h.site.t, h.running.Wait())
+	require.NoError(h.deployment.t, h.running.Wait())
 	h.running = nil
 	h.unplug()
 }
@@ -233,22 +235,22 @@ echo 'echo Welcome; echo yes; printf "3 updates are available"' > root/home/admi
 echo 'DenyUsers root' > root/etc/ssh/sshd_config.d/cloud.conf
 `
 
-func (s *site) makeDisk() string {
-	if s.cloud {
+func (d *deployment) makeDisk() string {
+	if d.cloud {
 		return makeDisk + asInClouds
 	}
 	return makeDisk
 }
 
 // adapt changes the manual's commands as the tutorial describes for users who can't log in as root.
-func (s *site) adapt(commands string) string {
-	if !s.cloud {
+func (d *deployment) adapt(commands string) string {
+	if !d.cloud {
 		return commands
 	}
 	page, err := os.ReadFile("../../docs/tutorial.md")
-	require.NoError(s.t, err)
+	require.NoError(d.t, err)
 	rule := regexp.MustCompile("`([^`]*ssh USER@HOST[^`]*)`").FindSubmatch(page)
-	require.NotNil(s.t, rule, "the tutorial has no rule for sudo")
+	require.NotNil(d.t, rule, "the tutorial has no rule for sudo")
 	withSudo := strings.NewReplacer("USER", "admin", "HOST", "${1}", "COMMAND", "${2}").Replace(string(rule[1]))
 	commands = regexp.MustCompile(`ssh root@(\S+) ('[^']*'|"[^"]*"|[^;|#\n]*)`).ReplaceAllString(commands, withSudo+" ")
 	commands = regexp.MustCompile(`(scp .*)root@`).ReplaceAllString(commands, `${1}admin@`)

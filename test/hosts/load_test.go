@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// busy is a cluster with an application that keeps making durable writes, and only connects again when a test says so.
-type busy struct {
+// busyCluster is a cluster with an application that keeps making durable writes, and only connects again when a test says so.
+type busyCluster struct {
 	*tutorial
 	// test is the outermost one, which owns the hosts.
 	test *testing.T
@@ -35,32 +35,34 @@ func smallInit(t *testing.T, third string) (write, start string) {
 }
 
 // newBusy follows the tutorial on some hosts, with other flags in place of the third host.
-func newBusy(t *testing.T, hosts int, third string) *busy { return newSite(t, hosts).busy(third) }
-
-func (s *site) busy(third string) *busy {
-	for _, h := range s.hosts {
-		h.install()
-	}
-	write, start := smallInit(s.t, third)
-	s.run(s.adapt(write) + "\n" + start)
-	return startWriting(s)
+func newBusy(t *testing.T, hosts int, third string) *busyCluster {
+	return newDeployment(t, hosts).busy(third)
 }
 
-func startWriting(s *site) *busy {
-	c := &busy{tutorial: addUser(s, strings.NewReplacer()), test: s.t}
+func (d *deployment) busy(third string) *busyCluster {
+	for _, h := range d.hosts {
+		h.install()
+	}
+	write, start := smallInit(d.t, third)
+	d.run(d.adapt(write) + "\n" + start)
+	return startWriting(d)
+}
+
+func startWriting(d *deployment) *busyCluster {
+	c := &busyCluster{tutorial: addUser(d, strings.NewReplacer()), test: d.t}
 	c.documents = c.connect()
 	var writers sync.WaitGroup
-	s.t.Cleanup(writers.Wait)
+	d.t.Cleanup(writers.Wait)
 	const count = 4
 	for first := range count {
-		ctx := s.t.Context()
+		ctx := d.t.Context()
 		writers.Go(func() { c.keepWriting(ctx, first, count) })
 	}
 	c.awaitWrite()
 	return c
 }
 
-func (c *busy) keepWriting(ctx context.Context, first, step int) {
+func (c *busyCluster) keepWriting(ctx context.Context, first, step int) {
 	ticker := time.NewTicker(200 * time.Millisecond)
 	defer ticker.Stop()
 	for n := first; ctx.Err() == nil; n += step {
@@ -77,20 +79,20 @@ func (c *busy) keepWriting(ctx context.Context, first, step int) {
 	}
 }
 
-func (c *busy) writes() []int {
+func (c *busyCluster) writes() []int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.acknowledged)
 }
 
 // awaitWrite waits until another durable write is acknowledged.
-func (c *busy) awaitWrite() {
+func (c *busyCluster) awaitWrite() {
 	before := len(c.writes())
 	c.eventually(func(t *assert.CollectT) { assert.Greater(t, len(c.writes()), before, "no durable write succeeds") })
 }
 
 // requireWrites requires that durable writes work, and that none that was acknowledged is lost.
-func (c *busy) requireWrites() {
+func (c *busyCluster) requireWrites() {
 	c.t.Helper()
 	c.awaitWrite()
 	c.write(c.documents)
@@ -113,8 +115,8 @@ func (c *busy) requireWrites() {
 }
 
 // then runs a step, after which the cluster must be healthy and have all its data.
-func (c *busy) then(name string, run func()) {
-	c.step(name, func(*site) {
+func (c *busyCluster) then(name string, run func()) {
+	c.step(name, func(*deployment) {
 		run()
 		c.run("shearpin wait --healthy --balanced")
 		assert.NotContains(c.t, c.run("shearpin status"), "not applied")
@@ -123,7 +125,7 @@ func (c *busy) then(name string, run func()) {
 }
 
 // spare boots another host, and installs the packages.
-func (c *busy) spare() *host {
+func (c *busyCluster) spare() *host {
 	h := c.addHost(c.test)
 	h.awaitLogin()
 	h.install()
@@ -131,9 +133,9 @@ func (c *busy) spare() *host {
 }
 
 // awaitStatus waits until status on the operator's machine prints the given text.
-func (c *busy) awaitStatus(text string) {
+func (c *busyCluster) awaitStatus(text string) {
 	c.eventually(func(t *assert.CollectT) {
-		said, _ := c.try("shearpin status") // its exit status is not the point
-		assert.Contains(t, strings.Join(strings.Fields(said), " "), text)
+		output, _ := c.try("shearpin status") // its exit status is not the point
+		assert.Contains(t, strings.Join(strings.Fields(output), " "), text)
 	})
 }

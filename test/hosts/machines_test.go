@@ -12,7 +12,7 @@ import (
 )
 
 // requireThreeManagers requires that exactly these machines are the members of etcd, and that the cluster has a leader without any one of them.
-func (c *busy) requireThreeManagers(addresses ...string) {
+func (c *busyCluster) requireThreeManagers(addresses ...string) {
 	c.t.Helper()
 	for _, h := range c.hosts {
 		if !slices.Contains(addresses, h.address()) {
@@ -33,7 +33,7 @@ func (c *busy) requireThreeManagers(addresses ...string) {
 }
 
 // loseAll loses and replaces the tutorial's machines one after the other.
-func (c *busy) loseAll() {
+func (c *busyCluster) loseAll() {
 	c.runbook("Replace a node that is down", "", func() {
 		c.spare()
 		c.hosts[1].cut()
@@ -43,9 +43,9 @@ func (c *busy) loseAll() {
 	c.runbook("Replace a manager's machine", "", func() {
 		c.hosts[0].reinstall()
 		refused := func() {
-			said, err := c.try("shearpin init --host n0=10.0.0.1 > start.sh; sh start.sh")
+			output, err := c.try("shearpin init --host n0=10.0.0.1 > start.sh; sh start.sh")
 			require.Error(c.t, err)
-			assert.Contains(c.t, said, "shearpin machines replace n0")
+			assert.Contains(c.t, output, "shearpin machines replace n0")
 		}
 		refused()
 		c.hosts[2].run("systemctl stop shearpin-etcd") // so there is no quorum
@@ -58,9 +58,9 @@ func (c *busy) loseAll() {
 		c.hosts[2].cut()
 		c.run("shearpin machines replace n2 n2=10.0.0.5 --script > replace.sh")
 	})
-	said, err := c.try("sh earlier.sh")
+	output, err := c.try("sh earlier.sh")
 	require.Error(c.t, err)
-	assert.Contains(c.t, said, "Run the latest script")
+	assert.Contains(c.t, output, "Run the latest script")
 	c.requireThreeManagers("10.0.0.1", "10.0.0.4", "10.0.0.5")
 }
 
@@ -75,12 +75,12 @@ func TestAllOriginalMachinesAreLostAndReplaced(t *testing.T) {
 }
 
 // newReleased follows the tutorial with an earlier release.
-func newReleased(t *testing.T) *busy {
-	s := newSite(t, 3)
+func newReleased(t *testing.T) *busyCluster {
+	d := newDeployment(t, 3)
 	release := filepath.Join(lab, firstRelease[t.Name()]+".deb")
-	s.run(`dpkg-deb --extract "$2" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab, release)
-	for _, h := range s.hosts { // release 0.4 came without etcd
-		s.run(`cp "$3" "$2/root/root/release.deb"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir, release)
+	d.run(`dpkg-deb --extract "$2" release; cp "$1/shearpin.deb" shearpin_new.deb`, lab, release)
+	for _, h := range d.hosts { // release 0.4 came without etcd
+		d.run(`cp "$3" "$2/root/root/release.deb"; install "$1/etcd" "$2/root/usr/local/bin/"`, lab, h.dir, release)
 		h.run("dpkg -i release.deb")
 		if *engine != "" { // its units forbid calls that a real engine makes when it starts
 			h.run(`for unit in engine agent; do
@@ -90,11 +90,11 @@ func newReleased(t *testing.T) *busy {
 		}
 	}
 	write, start := smallInit(t, "--host n2=10.0.0.3")
-	s.run("PATH=$PWD/release/usr/bin:$PATH; " + write + "\n" + start)
-	return startWriting(s)
+	d.run("PATH=$PWD/release/usr/bin:$PATH; " + write + "\n" + start)
+	return startWriting(d)
 }
 
-func (c *busy) requireUpgraded() {
+func (c *busyCluster) requireUpgraded() {
 	for _, h := range c.hosts {
 		h.run(`dpkg-deb --extract shearpin_new.deb new
 			for unit in shearpin shearpin-agent; do cmp new/usr/bin/shearpin /proc/$(systemctl show --value -p MainPID $unit)/exe; done`)
@@ -116,14 +116,14 @@ func TestAReplacementNeverRisksTheQuorum(t *testing.T) {
 	c := newBusy(t, 3, "--host n2=10.0.0.3")
 	c.spare()
 	c.hosts[2].run("systemctl stop shearpin-etcd")
-	said, err := c.hosts[0].try("cd /etc/shearpin; shearpin etcd remove https://10.0.0.2:2380 --timeout 15s")
+	output, err := c.hosts[0].try("cd /etc/shearpin; shearpin etcd remove https://10.0.0.2:2380 --timeout 15s")
 	require.Error(t, err)
-	assert.Contains(t, said, "would risk etcd's quorum")
+	assert.Contains(t, output, "would risk etcd's quorum")
 
 	c.hosts[2].cut()
-	said, err = c.try("shearpin init --retire n1 --host n3=10.0.0.4 > replace.sh; sh replace.sh")
+	output, err = c.try("shearpin init --retire n1 --host n3=10.0.0.4 > replace.sh; sh replace.sh")
 	require.Error(t, err)
-	assert.Contains(t, said, "10.0.0.3 is down, and can't be skipped")
+	assert.Contains(t, output, "10.0.0.3 is down, and can't be skipped")
 	assert.Empty(t, c.hosts[3].run("ls -A /etc/shearpin"))
 
 	c.then("the dead one is retired too", func() {
@@ -151,27 +151,27 @@ func TestScriptsSkipAMachineThatIsDown(t *testing.T) {
 
 // interrupt takes each step of the script that a command prints in turn. First the step loses its connections while the machines carry on. Then the
 // script is repeated from its beginning, and stops after that step, whereupon stopped is called.
-func (s *site) interrupt(command string, stopped func()) {
+func (d *deployment) interrupt(command string, stopped func()) {
 	const hangUp = `ssh() { timeout -s KILL 0.3 ssh "$@"; }` + "\n"
-	script := s.run("{ " + command + "; } 2> /dev/null; : > variables")
+	script := d.run("{ " + command + "; } 2> /dev/null; : > variables")
 	functions := script[:strings.LastIndex(script, "\n}\n")+len("\n}\n")]
 	done, steps := functions, 0
 	for step := range strings.Lines(script[len(functions):]) {
 		if step == "\n" {
 			continue
 		}
-		said, _ := s.try(functions + ". ./variables; echo reached\n" + hangUp + step) // the step itself may fail
-		require.Contains(s.t, said, "reached\n", step)
+		output, _ := d.try(functions + ". ./variables; echo reached\n" + hangUp + step) // the step itself may fail
+		require.Contains(d.t, output, "reached\n", step)
 		done += step
-		s.run("set -a\n" + done + "export -p > variables")
+		d.run("set -a\n" + done + "export -p > variables")
 		stopped()
 		steps++
 	}
-	s.t.Logf("%s: interrupted in and after each of %d steps", command, steps)
+	d.t.Logf("%s: interrupted in and after each of %d steps", command, steps)
 }
 
 // works requires that some manager leads, and that durable writes succeed.
-func (c *busy) works() {
+func (c *busyCluster) works() {
 	c.eventually(func(t *assert.CollectT) {
 		assert.True(t, slices.ContainsFunc(c.hosts, func(h *host) bool {
 			if h.running == nil {
@@ -184,37 +184,37 @@ func (c *busy) works() {
 	c.awaitWrite()
 }
 
-func (c *busy) interrupted(flags string) {
+func (c *busyCluster) runInterrupted(flags string) {
 	c.then(flags, func() { c.interrupt("shearpin init "+flags, c.works) })
 }
 
 // newInterrupted is newBusy with a first script that is interrupted at every step.
-func newInterrupted(t *testing.T, hosts int, third string) *busy {
-	s := newSite(t, hosts)
-	for _, h := range s.hosts {
+func newInterrupted(t *testing.T, hosts int, third string) *busyCluster {
+	d := newDeployment(t, hosts)
+	for _, h := range d.hosts {
 		h.install()
 	}
 	write, _ := smallInit(t, third)
-	s.interrupt(write+"; cat start.sh", func() {})
-	return startWriting(s)
+	d.interrupt(write+"; cat start.sh", func() {})
+	return startWriting(d)
 }
 
 func TestReplacementsAreInterruptedAtEveryStep(t *testing.T) {
 	c := newInterrupted(t, 3, "--host n2=10.0.0.3")
 	c.spare()
-	c.interrupted("--retire n0 --host n3=10.0.0.4")
-	c.interrupted("--retire n1 --host n1=10.0.0.2")
+	c.runInterrupted("--retire n0 --host n3=10.0.0.4")
+	c.runInterrupted("--retire n1 --host n1=10.0.0.2")
 	c.hosts[2].cut()
-	c.interrupted("--retire n2 --host n4=10.0.0.1")
+	c.runInterrupted("--retire n2 --host n4=10.0.0.1")
 	c.requireThreeManagers("10.0.0.1", "10.0.0.2", "10.0.0.4")
 }
 
 func TestTheOtherScriptsAreInterruptedAtEveryStep(t *testing.T) {
 	c := newInterrupted(t, 4, "")
-	c.interrupted("--retire n0 --host n2=10.0.0.3")
-	c.interrupted("--managers 3 --host n3=10.0.0.4")
-	c.interrupted("--host n4=10.0.0.1")
-	c.interrupted("--renew")
-	c.interrupted("--retire n4")
+	c.runInterrupted("--retire n0 --host n2=10.0.0.3")
+	c.runInterrupted("--managers 3 --host n3=10.0.0.4")
+	c.runInterrupted("--host n4=10.0.0.1")
+	c.runInterrupted("--renew")
+	c.runInterrupted("--retire n4")
 	c.requireThreeManagers("10.0.0.2", "10.0.0.3", "10.0.0.4")
 }

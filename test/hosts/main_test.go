@@ -99,8 +99,8 @@ var firstRelease = map[string]string{
 func script(text string, env ...string) error {
 	shell := exec.CommandContext(context.Background(), "sh", "-euc", text)
 	shell.Env = append(os.Environ(), env...)
-	if said, err := shell.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, said)
+	if output, err := shell.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, output)
 	}
 	return nil
 }

@@ -18,13 +18,13 @@ import (
 )
 
 // startPrometheus types the manual's command on the operator's machine. Prometheus ends with the test.
-func (s *site) startPrometheus() {
-	command := strings.Fields(block(s.t, "monitoring.md", "prometheus --config.file"))
-	prometheus := exec.CommandContext(context.Background(), command[0], append(command[1:], "--storage.tsdb.path", s.t.TempDir())...)
+func (d *deployment) startPrometheus() {
+	command := strings.Fields(block(d.t, "monitoring.md", "prometheus --config.file"))
+	prometheus := exec.CommandContext(context.Background(), command[0], append(command[1:], "--storage.tsdb.path", d.t.TempDir())...)
 	var log strings.Builder
-	prometheus.Dir, prometheus.Stderr = s.dir, &log
-	require.NoError(s.t, prometheus.Start())
-	t := s.t
+	prometheus.Dir, prometheus.Stderr = d.dir, &log
+	require.NoError(d.t, prometheus.Start())
+	t := d.t
 	t.Cleanup(func() {
 		assert.NoError(t, prometheus.Process.Kill())
 		_ = prometheus.Wait() // it was killed
@@ -58,21 +58,21 @@ func queryPrometheus(ctx context.Context, expression string) (series []map[strin
 }
 
 // awaitSeries waits until the given number of series match an expression, and returns them. It logs when, and which alerts are firing then.
-func (s *site) awaitSeries(since time.Time, count int, expression string) (series []map[string]string) {
-	s.t.Helper()
-	s.eventually(func(c *assert.CollectT) {
+func (d *deployment) awaitSeries(since time.Time, count int, expression string) (series []map[string]string) {
+	d.t.Helper()
+	d.eventually(func(c *assert.CollectT) {
 		var err error
-		series, err = queryPrometheus(s.t.Context(), expression)
+		series, err = queryPrometheus(d.t.Context(), expression)
 		require.NoError(c, err)
 		assert.Len(c, series, count, expression)
 	})
-	alerts, err := queryPrometheus(s.t.Context(), `count by (alertname, severity) (ALERTS{alertstate="firing"})`)
-	require.NoError(s.t, err)
+	alerts, err := queryPrometheus(d.t.Context(), `count by (alertname, severity) (ALERTS{alertstate="firing"})`)
+	require.NoError(d.t, err)
 	var names []string
 	for _, alert := range alerts {
 		names = append(names, alert["alertname"]+"/"+alert["severity"])
 	}
-	s.t.Logf("after %v: %d of %s; firing: %v", time.Since(since).Round(time.Second), count, expression, names)
+	d.t.Logf("after %v: %d of %s; firing: %v", time.Since(since).Round(time.Second), count, expression, names)
 	return series
 }
 
@@ -82,17 +82,17 @@ func firingAlert(name, severity, node string) string {
 
 func TestMonitoringWorksStraightFromInit(t *testing.T) {
 	needs.Program(t, "prometheus")
-	s := newSite(t, 3)
-	for _, h := range s.hosts {
+	d := newDeployment(t, 3)
+	for _, h := range d.hosts {
 		h.install()
 	}
 	const folder = "/var/lib/shearpin-engine"
-	n1 := s.hosts[1]
+	n1 := d.hosts[1]
 	n1.run("mount -t tmpfs -o size=200M,mode=700,uid=shearpin,gid=shearpin none " + folder)
-	s.run(initCommands(t))
-	s.startPrometheus()
+	d.run(initCommands(t))
+	d.startPrometheus()
 
-	s.step("all managers and agents are scraped", func(s *site) {
+	d.step("all managers and agents are scraped", func(s *deployment) {
 		began := time.Now()
 		s.awaitSeries(began, 6, "up == 1")
 		s.awaitSeries(began, 3, "shearpin_node_machine_memory_available_bytes > 0")
@@ -101,25 +101,25 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 			s.awaitSeries(began, 6, "shearpin_node_connections < shearpin_node_connections_limit")
 		}
 	})
-	s.step("clean stops are not flapping", func(s *site) {
+	d.step("clean stops are not flapping", func(s *deployment) {
 		n2 := s.hosts[2]
 		status := func() (string, error) { return n2.try("cd /etc/shearpin; shearpin status") }
 		for range 3 {
 			n2.run("systemctl stop shearpin-engine")
 			s.eventually(func(c *assert.CollectT) {
-				said, err := status()
-				assert.Contains(c, said, "n2 is down", err)
+				output, err := status()
+				assert.Contains(c, output, "n2 is down", err)
 			})
 			n2.run("systemctl start shearpin-engine")
 			s.eventually(func(c *assert.CollectT) {
-				said, err := status()
-				assert.Regexp(c, `(?m)^n2 .* up\b`, said, err)
+				output, err := status()
+				assert.Regexp(c, `(?m)^n2 .* up\b`, output, err)
 			})
 			assert.NotContains(s.t, n2.shearpin("status"), "flapping")
 		}
 		n2.shearpin("wait --healthy")
 	})
-	s.step("a disk fills", func(s *site) {
+	d.step("a disk fills", func(s *deployment) {
 		began := time.Now()
 		n1.run(fmt.Sprintf("fallocate -l $(($(df --output=avail %[1]s | tail -n 1) - 16000))K %[1]s/filler", folder))
 		s.awaitSeries(began, 1, firingAlert("ShearpinNodeDiskNearlyFull", "warning", "n1"))
@@ -137,8 +137,8 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 	})
 	// Alerts are slowest if the leader is lost too.
 	failedOver := firingAlert("ShearpinFailedOverAutomatically", "warning", "")
-	s.step("the host of the leader dies and returns", func(s *site) {
-		h, _ := (&tutorial{site: s}).managers()
+	d.step("the host of the leader dies and returns", func(s *deployment) {
+		h, _ := (&tutorial{deployment: s}).managers()
 		h.cut()
 		began := time.Now()
 		s.awaitSeries(began, 1, failedOver)
@@ -147,9 +147,9 @@ func TestMonitoringWorksStraightFromInit(t *testing.T) {
 		s.awaitSeries(began, 0, failedOver+` or ALERTS{severity="critical"}`)
 		s.run("shearpin wait --healthy --managers")
 	})
-	s.step("it dies with slower settings", func(s *site) {
+	d.step("it dies with slower settings", func(s *deployment) {
 		s.run("shearpin auto-failover on --after 2m --rebuild-after 1m")
-		h, _ := (&tutorial{site: s}).managers()
+		h, _ := (&tutorial{deployment: s}).managers()
 		h.cut()
 		began, down := time.Now(), firingAlert("ShearpinNodeDown", "critical", h.node())
 		s.awaitSeries(began, 1, down)

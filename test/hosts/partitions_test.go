@@ -21,11 +21,11 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// partitioned is a cluster of five hosts whose network is split by packet filters. Clients reach all hosts at all times.
-type partitioned struct {
-	*site
+// partitionedCluster is a cluster of five hosts whose network is split by packet filters. Clients reach all hosts at all times.
+type partitionedCluster struct {
+	*deployment
 	tls *tls.Config
-	// login is the agents' user, with which the test writes to a node whatever the map says.
+	// login is the agents' user, with which the test writes to a node regardless of the map.
 	login kv.Credentials
 }
 
@@ -33,15 +33,15 @@ type partitioned struct {
 const managerHosts = 3
 
 // newPartitioned returns a cluster without buckets and without automatic failover.
-func newPartitioned(t *testing.T) *partitioned {
-	s := newSite(t, 5)
-	for _, h := range s.hosts {
+func newPartitioned(t *testing.T) *partitionedCluster {
+	d := newDeployment(t, 5)
+	for _, h := range d.hosts {
 		h.install()
 	}
-	s.run(strings.Replace(initCommands(t), " --bucket", " --host n3=10.0.0.4 --host n4=10.0.0.5 --bucket", 1))
-	files := &tutorial{site: s}
-	p := &partitioned{
-		site: s, tls: &tls.Config{RootCAs: files.trusted()},
+	d.run(strings.Replace(initCommands(t), " --bucket", " --host n3=10.0.0.4 --host n4=10.0.0.5 --bucket", 1))
+	files := &tutorial{deployment: d}
+	p := &partitionedCluster{
+		deployment: d, tls: &tls.Config{RootCAs: files.trustedCAs()},
 		login: kv.Credentials{User: "@ns_server", Password: strings.TrimSpace(files.read("cluster/n0/password"))},
 	}
 	p.hosts[0].shearpin("auto-failover off")
@@ -55,14 +55,14 @@ func TestPartitions(t *testing.T) {
 		p.hosts[0].shearpin("nodes edit --weight 2 " + h.node())
 	}
 	p.hosts[0].shearpin("buckets create orders --vbuckets 4 --replicas 2")
-	p.step("an active and its replica are cut off together", func(*site) { p.cutOffTogether() })
-	p.step("the replica was unheard before", func(*site) { p.unheardReplica() })
-	p.step("the active is cut off before it gets the shorter topology", func(*site) { p.cutBeforeTheTopology() })
-	p.step("a link is too slow in a paused rebalance", func(*site) { p.slowLink() })
+	p.step("an active and its replica are cut off together", func(*deployment) { p.cutOffTogether() })
+	p.step("the replica was unheard before", func(*deployment) { p.unheardReplica() })
+	p.step("the active is cut off before it gets the shorter topology", func(*deployment) { p.cutBeforeTheTopology() })
+	p.step("a link is too slow in a paused rebalance", func(*deployment) { p.slowLink() })
 }
 
 // The two are a majority and acknowledge durable writes, so their failover must be refused.
-func (p *partitioned) cutOffTogether() {
+func (p *partitionedCluster) cutOffTogether() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator := p.hostExcept(active, replica)
 	p.split(active, replica)
@@ -71,24 +71,24 @@ func (p *partitioned) cutOffTogether() {
 		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("together", i), timeout))
 	}
 	p.awaitDown(operator, active, replica)
-	said, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node() + " " + replica.node())
-	require.Error(p.t, err, said)
-	assert.Contains(p.t, said, "would lose data")
-	warnings := regexp.MustCompile(`may lack changes made since (\S+ [\d:]{8})`).FindAllStringSubmatch(said, -1)
-	require.NotEmpty(p.t, warnings, said)
+	output, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node() + " " + replica.node())
+	require.Error(p.t, err, output)
+	assert.Contains(p.t, output, "would lose data")
+	warnings := regexp.MustCompile(`may lack changes made since (\S+ [\d:]{8})`).FindAllStringSubmatch(output, -1)
+	require.NotEmpty(p.t, warnings, output)
 	for _, warning := range warnings {
 		since, err := time.ParseInLocation(time.DateTime, warning[1], time.Local)
 		require.NoError(p.t, err)
-		assert.False(p.t, since.After(cut), "the warning leaves out writes made since %v: %s", cut, said)
+		assert.False(p.t, since.After(cut), "the warning leaves out writes made since %v: %s", cut, output)
 	}
 
-	p.mend()
+	p.heal()
 	p.awaitHealthy()
 	p.requireKeys(vb, "together", 100)
 }
 
 // The replica goes on replicating while no manager can reach it. It is excluded from the topology, so the two can't acknowledge anything when they are cut off.
-func (p *partitioned) unheardReplica() {
+func (p *partitionedCluster) unheardReplica() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator, client := p.hostExcept(active, replica), p.connect(active)
 	replica.drop("tcp dport 11220")
@@ -101,8 +101,8 @@ func (p *partitioned) unheardReplica() {
 		require.NoError(p.t, p.setDurably(client, vb, fmt.Sprint("unheard", i), timeout))
 	}
 	p.eventually(func(c *assert.CollectT) { // until the other replica is known to have all that the active had then
-		said, err := operator.try("cd /etc/shearpin; shearpin failover --check " + active.node() + " " + replica.node())
-		assert.NoError(c, err, said)
+		output, err := operator.try("cd /etc/shearpin; shearpin failover --check " + active.node() + " " + replica.node())
+		assert.NoError(c, err, output)
 	})
 
 	p.split(active, replica)
@@ -111,7 +111,7 @@ func (p *partitioned) unheardReplica() {
 	operator.shearpin("failover " + active.node() + " " + replica.node())
 	require.Error(p.t, p.setDurably(p.connect(active), vb, "second active", 3*time.Second))
 
-	p.mend()
+	p.heal()
 	operator.shearpin("add-back " + active.node())
 	operator.shearpin("add-back " + replica.node())
 	operator.shearpin("rebalance")
@@ -121,7 +121,7 @@ func (p *partitioned) unheardReplica() {
 }
 
 // The failover of a replica has stored the shorter chain, but the active still counts the replica. The two are a majority when they are cut off.
-func (p *partitioned) cutBeforeTheTopology() {
+func (p *partitionedCluster) cutBeforeTheTopology() {
 	vb, active, replica := p.chainWithPureReplica()
 	operator, client := p.hostExcept(active, replica), p.connect(active)
 	// The topology follows the chain within a millisecond. To keep it from the engine, drop the agent's SET_VBUCKET and the rest of that connection.
@@ -139,22 +139,22 @@ func (p *partitioned) cutBeforeTheTopology() {
 	}
 	p.awaitDown(operator, active)
 	p.eventually(func(c *assert.CollectT) { // until the first failover has given up on the active
-		said, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node())
-		require.Error(p.t, err, said)
-		assert.Contains(c, said, replica.node()+" may have confirmed durable writes")
+		output, err := operator.try("cd /etc/shearpin; shearpin failover " + active.node())
+		require.Error(p.t, err, output)
+		assert.Contains(c, output, replica.node()+" may have confirmed durable writes")
 	})
 
-	p.mend()
+	p.heal()
 	p.eventually(func(c *assert.CollectT) {
-		said, err := operator.try("cd /etc/shearpin; shearpin add-back " + replica.node() + " && shearpin rebalance")
-		assert.NoError(c, err, said)
+		output, err := operator.try("cd /etc/shearpin; shearpin add-back " + replica.node() + " && shearpin rebalance")
+		assert.NoError(c, err, output)
 	})
 	p.awaitHealthy()
 	p.requireKeys(vb, "departed", 100)
 }
 
 // The replica falls behind while the janitor may repair nothing. Then the active's machine dies.
-func (p *partitioned) slowLink() {
+func (p *partitionedCluster) slowLink() {
 	operator := p.hosts[0]
 	operator.shearpin("buckets delete orders --yes")
 	operator.shearpin("buckets create orders --vbuckets 64 --replicas 1")
@@ -171,35 +171,35 @@ func (p *partitioned) slowLink() {
 	replica, client := p.hostOf(chains[vb][1]), p.connect(active)
 
 	replica.drop("ip saddr " + active.address() + " tcp sport 11206 limit rate over 20 kbytes/second")
-	writes, pace := 0, time.NewTicker(100*time.Millisecond)
-	defer pace.Stop()
+	writes, ticker := 0, time.NewTicker(100*time.Millisecond)
+	defer ticker.Stop()
 	for ; writes < 300; writes++ { // 100 kB/s for 30 s
-		<-pace.C
+		<-ticker.C
 		_, err := client.Set(p.t.Context(), uint16(vb), fmt.Sprint("plain", writes), incompressible(10<<10), 0, 0, 0)
 		require.NoError(p.t, err)
 	}
-	said, err := operator.try("cd /etc/shearpin; shearpin wait --healthy --timeout 1s")
-	require.Error(p.t, err, said)
-	assert.Contains(p.t, said, "1 vbucket with a replica that is not in sync")
+	output, err := operator.try("cd /etc/shearpin; shearpin wait --healthy --timeout 1s")
+	require.Error(p.t, err, output)
+	assert.Contains(p.t, output, "1 vbucket with a replica that is not in sync")
 
 	active.cut()
 	p.awaitDown(operator, active)
-	said, err = operator.try("cd /etc/shearpin; shearpin failover " + active.node())
-	require.Error(p.t, err, said)
-	assert.Contains(p.t, said, "may lack")
+	output, err = operator.try("cd /etc/shearpin; shearpin failover " + active.node())
+	require.Error(p.t, err, output)
+	assert.Contains(p.t, output, "may lack")
 }
 
 func (h *host) node() string { return fmt.Sprint("n", h.number-1) }
 
-func (s *site) hostOf(node string) *host {
+func (d *deployment) hostOf(node string) *host {
 	n, err := strconv.Atoi(strings.TrimPrefix(node, "n"))
-	require.NoError(s.t, err)
-	return s.hosts[n]
+	require.NoError(d.t, err)
+	return d.hosts[n]
 }
 
 // hostExcept returns a host with a manager.
-func (s *site) hostExcept(not ...*host) *host {
-	return s.hosts[slices.IndexFunc(s.hosts, func(h *host) bool { return !slices.Contains(not, h) })]
+func (d *deployment) hostExcept(not ...*host) *host {
+	return d.hosts[slices.IndexFunc(d.hosts, func(h *host) bool { return !slices.Contains(not, h) })]
 }
 
 // drop makes the host ignore the incoming packets that match an nftables expression.
@@ -208,9 +208,9 @@ func (h *host) drop(match string) {
 }
 
 // split separates some hosts from the others.
-func (s *site) split(side ...*host) {
-	for _, to := range s.hosts {
-		for _, from := range s.hosts {
+func (d *deployment) split(side ...*host) {
+	for _, to := range d.hosts {
+		for _, from := range d.hosts {
 			if slices.Contains(side, to) != slices.Contains(side, from) {
 				to.drop("ip saddr " + from.address())
 			}
@@ -218,20 +218,20 @@ func (s *site) split(side ...*host) {
 	}
 }
 
-func (s *site) mend() {
-	for _, h := range s.hosts {
+func (d *deployment) heal() {
+	for _, h := range d.hosts {
 		h.setUp(`ip netns exec "h$N" nft flush ruleset`)
 	}
 }
 
-func (s *site) chains(operator *host) (chains vbmap.Map) {
-	require.NoError(s.t, json.Unmarshal([]byte(operator.shearpin("buckets map orders --json")), &chains))
+func (d *deployment) chains(operator *host) (chains vbmap.Map) {
+	require.NoError(d.t, json.Unmarshal([]byte(operator.shearpin("buckets map orders --json")), &chains))
 	return chains
 }
 
 // chainWithPureReplica returns a vbucket with a replica on the node that has no active, which no other node would miss. Without these two
 // hosts etcd still has a quorum.
-func (p *partitioned) chainWithPureReplica() (vb uint16, active, replica *host) {
+func (p *partitionedCluster) chainWithPureReplica() (vb uint16, active, replica *host) {
 	p.awaitHealthy()
 	chains := p.chains(p.hosts[0])
 	for vb, chain := range chains {
@@ -247,30 +247,30 @@ func (p *partitioned) chainWithPureReplica() (vb uint16, active, replica *host) 
 	return 0, nil, nil
 }
 
-func (s *site) awaitDown(operator *host, down ...*host) {
-	s.eventually(func(c *assert.CollectT) {
-		said, _ := operator.try("cd /etc/shearpin; shearpin nodes") // there may be no leader yet
+func (d *deployment) awaitDown(operator *host, down ...*host) {
+	d.eventually(func(c *assert.CollectT) {
+		output, _ := operator.try("cd /etc/shearpin; shearpin nodes") // there may be no leader yet
 		for _, h := range down {
-			assert.Regexp(c, `(?m)^`+h.node()+`\b.*\bdown\b`, said)
+			assert.Regexp(c, `(?m)^`+h.node()+`\b.*\bdown\b`, output)
 		}
 	})
 }
 
-func (p *partitioned) endpoint(h *host) kv.Endpoint {
+func (p *partitionedCluster) endpoint(h *host) kv.Endpoint {
 	return kv.Endpoint{
 		Addr: h.address() + ":11206", Credentials: p.login, TLS: p.tls,
 		EngineTLS: kv.TLSPaths{CA: "/etc/shearpin/ca.pem", Certificate: "/etc/shearpin/engine.pem", Key: "/etc/shearpin/engine.key"},
 	}
 }
 
-func (p *partitioned) connect(h *host) *kv.Client {
+func (p *partitionedCluster) connect(h *host) *kv.Client {
 	client, err := kv.Connect(p.t.Context(), p.endpoint(h), "orders")
 	require.NoError(p.t, err)
 	p.t.Cleanup(func() { _ = client.Close() })
 	return client
 }
 
-func (p *partitioned) setDurably(client *kv.Client, vb uint16, key string, limit time.Duration) error {
+func (p *partitionedCluster) setDurably(client *kv.Client, vb uint16, key string, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(p.t.Context(), limit)
 	defer cancel()
 	_, err := client.SetDurably(ctx, vb, key, []byte(key), 0, 0, 0)
@@ -278,7 +278,7 @@ func (p *partitioned) setDurably(client *kv.Client, vb uint16, key string, limit
 }
 
 // requireKeys reads numbered documents from the vbucket's active.
-func (p *partitioned) requireKeys(vb uint16, prefix string, count int) {
+func (p *partitionedCluster) requireKeys(vb uint16, prefix string, count int) {
 	client := p.connect(p.hostOf(p.chains(p.hosts[0])[vb].Active()))
 	for i := range count {
 		_, err := client.Get(p.t.Context(), vb, fmt.Sprint(prefix, i))

@@ -20,8 +20,8 @@ func TestAnotherOperatorTakesOverARollingRestart(t *testing.T) {
 		for _, h := range c.hosts {
 			h.hangUp()
 		}
-		said, err := end(0)
-		require.Error(c.t, err, said)
+		output, err := end(0)
+		require.Error(c.t, err, output)
 		for _, h := range c.hosts {
 			h.hangUp()
 			// Logins have no scopes here, so this does what KillUserProcesses=yes would. sshd restarts.

@@ -16,7 +16,7 @@ import (
 )
 
 // killAtEveryStep repeats a command of machines until it ends. Each attempt is killed, with its connections, in the first step that is new.
-func (c *busy) killAtEveryStep(command string) {
+func (c *busyCluster) killAtEveryStep(command string) {
 	left, kills := 1000, 0 // steps are counted from the end, because a repeated plan leaves out the machines that are done
 	for {
 		ctx, cancel := context.WithTimeout(c.t.Context(), timeout)
@@ -26,10 +26,10 @@ func (c *busy) killAtEveryStep(command string) {
 		output, err := shell.StdoutPipe()
 		require.NoError(c.t, err)
 		require.NoError(c.t, shell.Start())
-		var said strings.Builder
+		var text strings.Builder
 		killed := false
 		for lines := bufio.NewScanner(output); !killed && lines.Scan(); {
-			said.WriteString(lines.Text() + "\n")
+			text.WriteString(lines.Text() + "\n")
 			var at, of int
 			if _, err := fmt.Sscanf(lines.Text(), "[%d/%d]", &at, &of); err == nil && of-at < left && at < of {
 				left, killed = of-at, true
@@ -39,8 +39,8 @@ func (c *busy) killAtEveryStep(command string) {
 		err = shell.Wait()
 		cancel()
 		if !killed || err == nil { // the last steps may be quicker than the kill
-			require.NoError(c.t, err, said.String())
-			c.t.Logf("killed in each of %d steps, and then:\n%s", kills, &said)
+			require.NoError(c.t, err, text.String())
+			c.t.Logf("killed in each of %d steps, and then:\n%s", kills, &text)
 			return
 		}
 		kills++
@@ -49,22 +49,22 @@ func (c *busy) killAtEveryStep(command string) {
 
 // launch starts a command in a process group of its own, and returns once its output has matched a pattern. end signals the group, unless the signal
 // is 0, and returns the rest of the output.
-func (s *site) launch(command, pattern string) (end func(syscall.Signal) (string, error)) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), timeout)
-	s.t.Cleanup(cancel)
+func (d *deployment) launch(command, pattern string) (end func(syscall.Signal) (string, error)) {
+	d.t.Helper()
+	ctx, cancel := context.WithTimeout(d.t.Context(), timeout)
+	d.t.Cleanup(cancel)
 	shell := exec.CommandContext(ctx, "sh", "-c", "exec 2>&1; exec "+command)
-	shell.Dir, shell.SysProcAttr = s.dir, &syscall.SysProcAttr{Setpgid: true}
+	shell.Dir, shell.SysProcAttr = d.dir, &syscall.SysProcAttr{Setpgid: true}
 	shell.Cancel = func() error { return syscall.Kill(-shell.Process.Pid, syscall.SIGKILL) }
 	output, err := shell.StdoutPipe()
-	require.NoError(s.t, err)
-	require.NoError(s.t, shell.Start())
-	said, lines := "", bufio.NewScanner(output)
-	for wanted := regexp.MustCompile(pattern); !wanted.MatchString(said); said += lines.Text() + "\n" {
-		require.True(s.t, lines.Scan(), "%s has ended without %q:\n%s", command, pattern, said)
+	require.NoError(d.t, err)
+	require.NoError(d.t, shell.Start())
+	text, lines := "", bufio.NewScanner(output)
+	for wanted := regexp.MustCompile(pattern); !wanted.MatchString(text); text += lines.Text() + "\n" {
+		require.True(d.t, lines.Scan(), "%s has ended without %q:\n%s", command, pattern, text)
 	}
 	return func(signal syscall.Signal) (rest string, err error) {
-		require.NoError(s.t, syscall.Kill(-shell.Process.Pid, signal))
+		require.NoError(d.t, syscall.Kill(-shell.Process.Pid, signal))
 		for lines.Scan() {
 			rest += lines.Text() + "\n"
 		}
@@ -73,18 +73,18 @@ func (s *site) launch(command, pattern string) (end func(syscall.Signal) (string
 }
 
 // interruptAt presses Ctrl-C once a step of a command has begun, and the conditions have come true one after the other.
-func (s *site) interruptAt(command, step string, conditions ...func(*assert.CollectT)) {
-	s.t.Helper()
-	end := s.launch(command, `(?s)The plan:.*\n\[\d+/\d+\] [^\n]*`+step)
+func (d *deployment) interruptAt(command, step string, conditions ...func(*assert.CollectT)) {
+	d.t.Helper()
+	end := d.launch(command, `(?s)The plan:.*\n\[\d+/\d+\] [^\n]*`+step)
 	for _, condition := range conditions {
-		s.eventually(condition)
+		d.eventually(condition)
 	}
-	said, err := end(syscall.SIGINT)
-	require.Error(s.t, err, said)
+	output, err := end(syscall.SIGINT)
+	require.Error(d.t, err, output)
 }
 
 // starts returns an ID for the current run of a service on each host.
-func (c *busy) starts(unit string) (ids []string) {
+func (c *busyCluster) starts(unit string) (ids []string) {
 	for _, h := range c.hosts {
 		ids = append(ids, h.run("systemctl show --value -p InvocationID "+unit))
 	}
@@ -92,7 +92,7 @@ func (c *busy) starts(unit string) (ids []string) {
 }
 
 // restarts runs a step that must restart a service on every host.
-func (c *busy) restarts(unit, name string, run func()) {
+func (c *busyCluster) restarts(unit, name string, run func()) {
 	c.then(name, func() {
 		before := c.starts(unit)
 		run()
@@ -103,12 +103,12 @@ func (c *busy) restarts(unit, name string, run func()) {
 }
 
 // stops requires that a command fails, and says why.
-func (c *busy) stops(command, reason string) {
+func (c *busyCluster) stops(command, reason string) {
 	c.t.Helper()
-	said, err := c.try(command)
-	require.Error(c.t, err, said)
-	require.Regexp(c.t, reason, said)
-	c.t.Log(said)
+	output, err := c.try(command)
+	require.Error(c.t, err, output)
+	require.Regexp(c.t, reason, output)
+	c.t.Log(output)
 }
 
 func TestTheLastReleaseIsRestartedAndUpgraded(t *testing.T) {
@@ -147,7 +147,7 @@ func TestRollingRestarts(t *testing.T) {
 func TestARollingRestartIsInterruptedInsideItsLongSteps(t *testing.T) {
 	const restart = "shearpin machines restart --yes"
 	c := newCloud(t, 3).busy("--host n2=10.0.0.3")
-	c.step("the handover", func(*site) {
+	c.step("the handover", func(*deployment) {
 		c.run("cp -a cluster other; shearpin throttle --moves-per-node 1")
 		c.interruptAt(restart, `hand over its vbuckets\n.*, [1-9]\d* of \d+ moves`)
 		c.run("shearpin wait --idle --healthy; shearpin throttle --moves-per-node 0")
@@ -155,22 +155,22 @@ func TestARollingRestartIsInterruptedInsideItsLongSteps(t *testing.T) {
 		c.stops("shearpin wait --balanced --timeout 5s", "have to move")
 	})
 	const command = ` --run 'echo begun; until [ -e proceed ]; do echo working; sleep 1; done; echo ended; echo once >> ran'`
-	c.step("the command", func(*site) {
+	c.step("the command", func(*deployment) {
 		end := c.launch(restart+command, `(?m)^working$`)
 		c.stops("shearpin machines renew --yes --folder other", "Another command, of .* is working on these machines")
 		for _, h := range c.hosts {
 			h.hangUp()
 		}
-		said, err := end(0)
-		require.Error(c.t, err, said)
+		output, err := end(0)
+		require.Error(c.t, err, output)
 
 		end = c.launch(restart+command, "waiting: a step of an earlier run")
 		for _, h := range c.hosts {
 			h.run("touch proceed")
 		}
-		said, err = end(0)
-		require.NoError(c.t, err, said)
-		assert.Regexp(c.t, `(?s)has already run here.*begun.*ended`, said)
+		output, err = end(0)
+		require.NoError(c.t, err, output)
+		assert.Regexp(c.t, `(?s)has already run here.*begun.*ended`, output)
 		for _, h := range c.hosts {
 			assert.Equal(c.t, "once\n", h.run("cat ran"))
 		}
@@ -178,8 +178,8 @@ func TestARollingRestartIsInterruptedInsideItsLongSteps(t *testing.T) {
 	c.restarts("ssh", "a reboot in place", func() {
 		const reboot = restart + " --reboot --in-place"
 		c.interruptAt(reboot, "wait until it has booted", func(t *assert.CollectT) {
-			said, _ := c.try("shearpin status") // its exit status is not the point
-			assert.Regexp(t, `is down|standbys are missing`, said)
+			output, _ := c.try("shearpin status") // its exit status is not the point
+			assert.Regexp(t, `is down|standbys are missing`, output)
 		})
 		c.interruptAt(reboot, "add it back")
 		c.run(reboot)

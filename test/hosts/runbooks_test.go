@@ -39,16 +39,16 @@ func scriptOf(t *testing.T, title string) string {
 }
 
 // follow types a runbook line by line, and requires the output that its comments show. own sets variables to other values than the page does.
-func (s *site) follow(title, own string) {
-	s.t.Helper()
-	s.followOn(func(commands string) string { return s.run(s.adapt(commands)) }, title, own)
+func (d *deployment) follow(title, own string) {
+	d.t.Helper()
+	d.followOn(func(commands string) string { return d.run(d.adapt(commands)) }, title, own)
 }
 
 // followOn is follow for the machine that run types on.
-func (s *site) followOn(run func(commands string) string, title, own string) {
-	s.t.Helper()
-	book, variables := runbooks(s.t)[title], ""
-	require.NotEmpty(s.t, book, title)
+func (d *deployment) followOn(run func(commands string) string, title, own string) {
+	d.t.Helper()
+	book, variables := runbooks(d.t)[title], ""
+	require.NotEmpty(d.t, book, title)
 	for line := range strings.Lines(book) {
 		command, comment, _ := strings.Cut(line, " # ")
 		switch {
@@ -57,10 +57,10 @@ func (s *site) followOn(run func(commands string) string, title, own string) {
 		case strings.Contains(command, "systemctl"): // these print nothing, and their comments are remarks
 			run(variables + command)
 		default:
-			said := run(variables + command)
-			s.t.Logf("%s\n%s", command, said)
+			output := run(variables + command)
+			d.t.Logf("%s\n%s", command, output)
 			for part := range strings.SplitSeq(comment, "…") {
-				require.Contains(s.t, said, strings.TrimSpace(part), command)
+				require.Contains(d.t, output, strings.TrimSpace(part), command)
 			}
 		}
 	}
@@ -80,7 +80,7 @@ func TestEveryRunbookIsFollowed(t *testing.T) {
 	}
 }
 
-func (c *busy) runbook(title, own string, trouble func()) {
+func (c *busyCluster) runbook(title, own string, trouble func()) {
 	c.then(title, func() {
 		trouble()
 		c.follow(title, own)
@@ -126,13 +126,13 @@ func (h *host) shrinkDisk() {
 		mount --bind /small/engine /var/lib/shearpin-engine
 		journal=/run/log/journal/$(cat /etc/machine-id); mkdir -p $journal; mount --bind /small/journal $journal
 		systemctl start shearpin-agent shearpin-engine`)
-	h.site.run("shearpin wait --healthy")
+	h.deployment.run("shearpin wait --healthy")
 }
 
 // filler passes for an old journal file.
 const filler = "/small/journal/system@0000000000000001-0000000000000001.journal~"
 
-func (c *busy) fillDisk(h *host) {
+func (c *busyCluster) fillDisk(h *host) {
 	h.run("! cat /dev/zero > " + filler)
 	c.awaitStatus("Make room on " + h.node())
 	c.awaitStatus(h.node() + ": its disk is 100% full")

@@ -39,7 +39,7 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 		steps = slices.Insert(steps, 2, step{"engines block a vbucket during a rebuild", "--vbuckets 16 --eviction full_eviction --copy files", p.blockedRebuild})
 	}
 	for _, step := range steps {
-		p.step(step.name, func(*site) {
+		p.step(step.name, func(*deployment) {
 			operator.shearpin("buckets create orders " + step.bucket)
 			p.awaitHealthy()
 			p.writeEverywhere("before0")
@@ -57,7 +57,7 @@ func TestTwoFaultsAtOnce(t *testing.T) {
 }
 
 // Only the target of the rebalance names the joining node, but it may have taken over vbuckets of the restarted ones.
-func (p *partitioned) joiningNodeIsLost() {
+func (p *partitionedCluster) joiningNodeIsLost() {
 	operator, joining := p.hosts[0], p.hosts[4]
 	operator.shearpin("rebalance --keep n0,n1,n2,n3")
 	joining.drop(replications)
@@ -84,10 +84,10 @@ func (p *partitioned) joiningNodeIsLost() {
 	operator.shearpin("failover n4")
 	p.awaitHealthy()
 	assert.Zero(p.t, p.unreadable())
-	p.mendAndAddBack(joining)
+	p.healAndAddBack(joining)
 }
 
-func (p *partitioned) spareIsLost() {
+func (p *partitionedCluster) spareIsLost() {
 	operator, spare, lost := p.hosts[0], p.hosts[4], p.hosts[3]
 	operator.shearpin("rebalance --keep n0,n1,n2,n3")
 	operator.shearpin("auto-failover on --after 2s --add-back-after never")
@@ -95,11 +95,11 @@ func (p *partitioned) spareIsLost() {
 	p.awaitDown(operator, spare)
 	p.split(lost)
 	p.awaitStatus("all vbuckets have their replicas again")
-	p.mendAndAddBack(lost)
+	p.healAndAddBack(lost)
 }
 
 // The janitor can't trust a crashed active while its replica is away, so clients lose more than the actives of the missing host.
-func (p *partitioned) powerFailure() {
+func (p *partitionedCluster) powerFailure() {
 	for _, h := range p.hosts {
 		h.cut()
 	}
@@ -108,11 +108,11 @@ func (p *partitioned) powerFailure() {
 	}
 	p.awaitDown(p.hosts[0], p.hosts[4])
 	p.eventually(func(c *assert.CollectT) {
-		said, _ := p.try("shearpin status") // the cluster is not healthy
-		if assert.Contains(c, said, "With n4 down") {
+		output, _ := p.try("shearpin status") // the cluster is not healthy
+		if assert.Contains(c, output, "With n4 down") {
 			unreadable := p.unreadable()
 			assert.Less(c, unreadable, 16, "the others must serve what they can")
-			assert.Contains(c, said, fmt.Sprintf("clients cannot use %d vbuckets", unreadable))
+			assert.Contains(c, output, fmt.Sprintf("clients cannot use %d vbuckets", unreadable))
 		}
 	})
 	p.follow("A power failure", "node=n4")
@@ -121,7 +121,7 @@ func (p *partitioned) powerFailure() {
 	p.hosts[0].shearpin("add-back n4")
 }
 
-func (p *partitioned) thirdCopyHangs() {
+func (p *partitionedCluster) thirdCopyHangs() {
 	operator, lost := p.hosts[0], p.hosts[3]
 	p.hosts[4].drop(replications)
 	p.awaitStatus("not in sync")
@@ -129,10 +129,10 @@ func (p *partitioned) thirdCopyHangs() {
 	p.awaitDown(operator, lost)
 	operator.shearpin("failover n3")
 	assert.Zero(p.t, p.unreadable())
-	p.mendAndAddBack(lost)
+	p.healAndAddBack(lost)
 }
 
-func (p *partitioned) expiriesDiffer() {
+func (p *partitionedCluster) expiriesDiffer() {
 	operator, clients := p.hosts[0], map[string]*kv.Client{}
 	limited := `{"uid":"1","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0","maxTTL":3600}]}]}`
 	for _, h := range p.hosts {
@@ -140,10 +140,10 @@ func (p *partitioned) expiriesDiffer() {
 		require.NoError(p.t, clients[h.node()].SetManifest(p.t.Context(), kv.Manifest{UID: 1, Text: []byte(limited)}))
 	}
 	const writes = 400
-	chains, pace := p.chains(operator), time.NewTicker(10*time.Millisecond) // so that every engine's clock ticks meanwhile
-	defer pace.Stop()
+	chains, ticker := p.chains(operator), time.NewTicker(10*time.Millisecond) // so that every engine's clock ticks meanwhile
+	defer ticker.Stop()
 	for i := range writes {
-		<-pace.C
+		<-ticker.C
 		vb := i % len(chains)
 		_, err := clients[chains[vb].Active()].Set(p.t.Context(), uint16(vb), fmt.Sprint("expiring", i), []byte("value"), 0, 0, 0)
 		require.NoError(p.t, err)
@@ -153,7 +153,7 @@ func (p *partitioned) expiriesDiffer() {
 }
 
 // Adding the node back before it has room would cancel the rebuild, and make durable writes hang.
-func (p *partitioned) fullDisk() {
+func (p *partitionedCluster) fullDisk() {
 	operator, full := p.hosts[0], p.hosts[3]
 	full.shrinkDisk()
 	operator.shearpin("auto-failover on --after 2s --disk-period 5s --add-back-after never")
@@ -165,16 +165,16 @@ func (p *partitioned) fullDisk() {
 	p.awaitWithoutReplica()
 	assert.Regexp(p.t, `(?m)^n3\b.*\bfull\b`, operator.shearpin("nodes"))
 	p.awaitStatus("Free up space on the disk of n3")
-	said, _ := p.try("shearpin status") // its exit status is not the point
-	assert.NotContains(p.t, said, "shearpin add-back")
+	output, _ := p.try("shearpin status") // its exit status is not the point
+	assert.NotContains(p.t, output, "shearpin add-back")
 	p.writeEverywhere("rebuilt")
 	p.requireKeys(uint16(vb), "unsaved", 1)
 	full.run("rm " + filler)
-	p.mendAndAddBack(full)
+	p.healAndAddBack(full)
 }
 
 // The killed engine is noticed at once, and the other node only after limits.frozen. Either could be failed over alone.
-func (p *partitioned) killedAndCutOff() {
+func (p *partitionedCluster) killedAndCutOff() {
 	operator := p.hosts[0]
 	chains := p.chains(operator)
 	require.False(p.t, slices.ContainsFunc(chains[0], chains[1].Contains), "%v", chains)
@@ -187,24 +187,24 @@ func (p *partitioned) killedAndCutOff() {
 	p.awaitStatus("was refused")
 	assert.Equal(p.t, chains, p.chains(operator))
 	operator.shearpin("auto-failover off")
-	p.mend()
+	p.heal()
 	killed.run("systemctl start shearpin-engine")
 }
 
-func (p *partitioned) mendAndAddBack(h *host) {
-	p.mend()
+func (p *partitionedCluster) healAndAddBack(h *host) {
+	p.heal()
 	p.awaitStatus("shearpin add-back " + h.node())
 	p.hosts[0].shearpin("add-back " + h.node())
 }
 
-func (p *partitioned) writeEverywhere(key string) {
+func (p *partitionedCluster) writeEverywhere(key string) {
 	for vb, chain := range p.chains(p.hosts[0]) {
 		require.NoError(p.t, p.setDurably(p.connect(p.hostOf(chain.Active())), uint16(vb), key, timeout))
 	}
 }
 
 // awaitWithoutReplica waits until exactly these vbuckets have a single copy.
-func (p *partitioned) awaitWithoutReplica(want ...int) {
+func (p *partitionedCluster) awaitWithoutReplica(want ...int) {
 	p.eventually(func(c *assert.CollectT) {
 		var single []int
 		for vb, chain := range p.chains(p.hosts[0]) {
@@ -217,7 +217,7 @@ func (p *partitioned) awaitWithoutReplica(want ...int) {
 }
 
 // unreadable counts the vbuckets whose actives don't answer a read.
-func (p *partitioned) unreadable() (count int) {
+func (p *partitionedCluster) unreadable() (count int) {
 	clients := map[string]*kv.Client{}
 	for vb, chain := range p.chains(p.hosts[0]) {
 		h := p.hostOf(chain.Active())

@@ -57,28 +57,28 @@ func answerTo(query []byte) []byte {
 }
 
 func TestAClusterHealsWithDeadNameServers(t *testing.T) {
-	s := newSite(t, 3)
+	d := newDeployment(t, 3)
 	stopNameServer := startNameServers(t)
-	for _, h := range s.hosts {
+	for _, h := range d.hosts {
 		h.install()
 		h.run("echo 127.0.0.1 localhost > /etc/hosts; echo nameserver " + nameServer + " > /etc/resolv.conf")
 	}
 	names := strings.NewReplacer("10.0.0.1", "h1.test", "10.0.0.2", "h2.test", "10.0.0.3", "h3.test")
 	write, start := smallInit(t, "--host n2=10.0.0.3")
-	s.run(names.Replace(write) + "\n" + start)
-	c := &busy{tutorial: addUser(s, names), test: t}
+	d.run(names.Replace(write) + "\n" + start)
+	c := &busyCluster{tutorial: addUser(d, names), test: t}
 	documents := c.connect()
 	c.write(documents)
 
-	for _, h := range s.hosts { // from now on, each lookup takes 5 s
+	for _, h := range d.hosts { // from now on, each lookup takes 5 s
 		h.run("sed -i '1i nameserver " + deadNameServer + "' /etc/resolv.conf; systemctl restart --no-block shearpin shearpin-agent")
 	}
 	c.awaitStatus("the manager's name lookups take")
 	c.awaitStatus("its agent's name lookups take")
-	s.hosts[0].shearpin("wait --healthy --managers")
-	assert.NotContains(t, s.hosts[0].shearpin("etcd"), "down")
+	d.hosts[0].shearpin("wait --healthy --managers")
+	assert.NotContains(t, d.hosts[0].shearpin("etcd"), "down")
 	assert.Contains(t, c.run("shearpin status"), "0 of 1 used")
-	s.hosts[1].run("systemctl kill --signal STOP shearpin-engine")
+	d.hosts[1].run("systemctl kill --signal STOP shearpin-engine")
 	c.awaitStatus("all vbuckets have their replicas again")
 	c.eventually(func(t *assert.CollectT) { // until the SDK has the new map, it sends requests to the frozen engine, and never repeats them
 		for i := range c.written {
@@ -90,7 +90,7 @@ func TestAClusterHealsWithDeadNameServers(t *testing.T) {
 
 	stopNameServer()
 	c.awaitStatus("the last known address is used")
-	s.hosts[1].run("systemctl kill --signal CONT shearpin-engine")
+	d.hosts[1].run("systemctl kill --signal CONT shearpin-engine")
 	c.awaitAllBack()
 	c.write(documents)
 	t.Log(c.run("shearpin status"))

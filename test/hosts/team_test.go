@@ -7,7 +7,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-
 // Two operators have copies of the folder.
 func TestAnOutdatedFolderChangesNothing(t *testing.T) {
 	const replace = "shearpin machines replace n2 n3=10.0.0.4 --yes"
@@ -25,7 +24,7 @@ func TestAnOutdatedFolderChangesNothing(t *testing.T) {
 		c.hosts[0].run("systemctl is-active shearpin-backup.timer")
 		c.hosts[2].run("! systemctl is-enabled shearpin-backup.timer")
 	})
-	c.step("every command refuses the second one's folder", func(*site) {
+	c.step("every command refuses the second one's folder", func(*deployment) {
 		files := func() (all string) {
 			for _, h := range c.hosts {
 				all += h.run("find /etc/shearpin /var/lib/shearpin-machines -type f | sort | xargs sha256sum")
@@ -77,13 +76,13 @@ func TestTwoOperatorsReplaceAllMachinesAndKeepTheSettings(t *testing.T) {
 		c.requireUpgraded()
 	})
 	c.spare()
-	c.step("a machine that refuses the login is not skipped", func(*site) {
+	c.step("a machine that refuses the login is not skipped", func(*deployment) {
 		c.hosts[0].setUp(`cd "$DIR/root/root"; mv .ssh locked`)
 		c.hosts[0].hangUp()
 		c.stops("shearpin machines replace n0 n3=10.0.0.4 --yes", `(?s)Permission denied.*can't log in to 10.0.0.1`)
 		c.hosts[0].setUp(`cd "$DIR/root/root"; mv locked .ssh`)
 	})
-	c.step("the checks run as the services' user", func(*site) {
+	c.step("the checks run as the services' user", func(*deployment) {
 		c.hosts[3].run("chown root /var/lib/shearpin-agent")
 		c.stops("shearpin machines replace n0 n3=10.0.0.4 --yes", `(?s)permission denied.*10.0.0.4 is not ready`)
 		c.hosts[3].run("chown shearpin /var/lib/shearpin-agent")

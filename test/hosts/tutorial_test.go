@@ -25,7 +25,7 @@ func initCommands(t *testing.T) string {
 
 // tutorial is the cluster that the tutorial builds.
 type tutorial struct {
-	*site
+	*deployment
 	// seeds is the connection string for SDKs, and password that of the user shop.
 	seeds, password string
 	// written is the number of documents whose durable write was acknowledged.
@@ -33,24 +33,24 @@ type tutorial struct {
 }
 
 // followTutorial types the tutorial's commands on three new hosts.
-func followTutorial(t *testing.T) *tutorial { return newSite(t, 3).followTutorial() }
+func followTutorial(t *testing.T) *tutorial { return newDeployment(t, 3).followTutorial() }
 
-func (s *site) followTutorial() *tutorial {
-	for _, h := range s.hosts {
+func (d *deployment) followTutorial() *tutorial {
+	for _, h := range d.hosts {
 		h.install()
 	}
-	s.run(s.adapt(initCommands(s.t)))
-	return addUser(s, strings.NewReplacer())
+	d.run(d.adapt(initCommands(d.t)))
+	return addUser(d, strings.NewReplacer())
 }
 
 // addUser types the rest of the tutorial, with other addresses if the cluster has them.
-func addUser(s *site, addresses *strings.Replacer) *tutorial {
-	said := s.run(addresses.Replace(s.adapt(block(s.t, "tutorial.md", "shearpin users add"))))
-	password := regexp.MustCompile(`\b[A-Z2-7]{26}\b`).FindString(said)
-	require.NotEmpty(s.t, password, said)
+func addUser(d *deployment, addresses *strings.Replacer) *tutorial {
+	output := d.run(addresses.Replace(d.adapt(block(d.t, "tutorial.md", "shearpin users add"))))
+	password := regexp.MustCompile(`\b[A-Z2-7]{26}\b`).FindString(output)
+	require.NotEmpty(d.t, password, output)
 	page, err := os.ReadFile("../../docs/tutorial.md")
-	require.NoError(s.t, err)
-	return &tutorial{site: s, password: password, seeds: addresses.Replace(string(regexp.MustCompile("couchbases://[^`]+").Find(page)))}
+	require.NoError(d.t, err)
+	return &tutorial{deployment: d, password: password, seeds: addresses.Replace(string(regexp.MustCompile("couchbases://[^`]+").Find(page)))}
 }
 
 func (c *tutorial) read(name string) string {
@@ -59,7 +59,7 @@ func (c *tutorial) read(name string) string {
 	return string(text)
 }
 
-func (c *tutorial) trusted() *x509.CertPool {
+func (c *tutorial) trustedCAs() *x509.CertPool {
 	pool := x509.NewCertPool()
 	// The folder of an earlier release has no _access.
 	require.True(c.t, pool.AppendCertsFromPEM([]byte(c.run("cat cluster/_access/ca.pem || cat cluster/n0/ca.pem"))))
@@ -73,7 +73,7 @@ func (c *tutorial) connect() *gocb.Collection {
 // cluster starts an application with an unmodified SDK. It ends with the current test.
 func (c *tutorial) cluster() *gocb.Cluster {
 	cluster, err := gocb.Connect(c.seeds, gocb.ClusterOptions{
-		Username: "shop", Password: c.password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: c.trusted()},
+		Username: "shop", Password: c.password, SecurityConfig: gocb.SecurityConfig{TLSRootCAs: c.trustedCAs()},
 		TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: time.Minute, KVDurableTimeout: time.Minute},
 		// After durable writes have timed out, it would refuse all requests to nodes that work.
 		CircuitBreakerConfig: gocb.CircuitBreakerConfig{Disabled: true},
@@ -103,8 +103,8 @@ func (c *tutorial) write(documents *gocb.Collection) {
 func TestTheTutorial(t *testing.T) {
 	c := newCloud(t, 3).followTutorial()
 	c.write(c.connect())
-	said, err := c.try("ssh root@10.0.0.1 true")
+	output, err := c.try("ssh root@10.0.0.1 true")
 	require.Error(t, err)
-	require.Contains(t, said, "Permission denied")
+	require.Contains(t, output, "Permission denied")
 	require.Contains(t, c.run("ssh admin@10.0.0.1 true"), "Welcome")
 }

@@ -42,7 +42,7 @@ func TestAClusterHealsWithoutAnOperator(t *testing.T) {
 		name   string
 		strike func(*host)
 	}{
-		{"is cut off from the others", func(h *host) { c.split(h); outlast(); c.mend() }},
+		{"is cut off from the others", func(h *host) { c.split(h); outlast(); c.heal() }},
 		{"loses power", func(h *host) { h.cut(); outlast(); h.boot() }},
 		{"has its engine killed", func(h *host) { h.run("systemctl kill --signal KILL shearpin-engine") }},
 		{"reboots", func(h *host) { h.shutDown(); outlast(); h.boot() }},
@@ -63,8 +63,8 @@ func TestAClusterHealsWithoutAnOperator(t *testing.T) {
 		t.Logf("%s: %s %s", time.Now().Format(time.TimeOnly), h.node(), fault.name)
 		fault.strike(h)
 		<-schedule.C
-		said, _ := c.try("shearpin status") // the cluster need not be healthy yet
-		t.Logf("%d durable writes so far\n%s", len(c.writes()), said)
+		output, _ := c.try("shearpin status") // the cluster need not be healthy yet
+		t.Logf("%d durable writes so far\n%s", len(c.writes()), output)
 	}
 	t.Log("plain writes:", stopPlainWrites())
 	c.awaitAllBack()
@@ -82,7 +82,7 @@ func TestWritesToANodeThatWasCutOffAreSavedAndRestored(t *testing.T) {
 	leader, _ := c.managers()
 	h, chains := c.hostExcept(leader), c.chains(leader)
 	login := kv.Credentials{User: "shop", Password: c.password}
-	node, err := kv.Connect(t.Context(), kv.Endpoint{Addr: h.address() + ":11207", Credentials: login, TLS: &tls.Config{RootCAs: c.trusted()}}, "orders")
+	node, err := kv.Connect(t.Context(), kv.Endpoint{Addr: h.address() + ":11207", Credentials: login, TLS: &tls.Config{RootCAs: c.trustedCAs()}}, "orders")
 	require.NoError(t, err)
 	defer node.Close()
 	c.split(h)
@@ -96,7 +96,7 @@ func TestWritesToANodeThatWasCutOffAreSavedAndRestored(t *testing.T) {
 		}
 	}
 	c.awaitStatus("other nodes have taken over")
-	c.mend()
+	c.heal()
 	c.awaitAllBack()
 	_, err = c.documents.Get(keys[0], nil)
 	require.ErrorIs(t, err, gocb.ErrDocumentNotFound)
@@ -104,10 +104,10 @@ func TestWritesToANodeThatWasCutOffAreSavedAndRestored(t *testing.T) {
 	require.NoError(t, err)
 
 	folder := regexp.MustCompile(`/var/lib/shearpin-agent/diverged/\S+`).FindString(c.run("shearpin status"))
-	said := h.run("cd /etc/shearpin; " + strings.ReplaceAll(block(t, "operations.md", "backup restore FOLDER"), "FOLDER", folder))
-	assert.Contains(t, said, "restored 99 documents")
+	output := h.run("cd /etc/shearpin; " + strings.ReplaceAll(block(t, "operations.md", "backup restore FOLDER"), "FOLDER", folder))
+	assert.Contains(t, output, "restored 99 documents")
 	for i, key := range keys {
-		assert.Contains(t, said, `"key":"`+key+`"`)
+		assert.Contains(t, output, `"key":"`+key+`"`)
 		found, err := c.documents.Get(key, nil)
 		require.NoError(t, err)
 		var value string
@@ -147,18 +147,18 @@ func TestOneHostReboots(t *testing.T) {
 }
 
 // awaitAllBack waits until the cluster is healthy with all its nodes. A node that has failed often waits for many minutes.
-func (c *busy) awaitAllBack() {
+func (c *busyCluster) awaitAllBack() {
 	require.EventuallyWithT(c.t, func(t *assert.CollectT) {
-		said, err := c.try("shearpin wait --healthy --idle --managers --timeout 1m")
-		require.NoError(t, err, said)
-		said, err = c.try("shearpin status")
-		require.NoError(t, err, said)
-		assert.Contains(t, said, "0 of 1 used", "the count is reset when a node has its share again")
+		output, err := c.try("shearpin wait --healthy --idle --managers --timeout 1m")
+		require.NoError(t, err, output)
+		output, err = c.try("shearpin status")
+		require.NoError(t, err, output)
+		assert.Contains(t, output, "0 of 1 used", "the count is reset when a node has its share again")
 	}, 4*timeout, 5*time.Second)
 }
 
 // probe starts five writes a second, without waiting for the earlier ones. The returned function stops them, and describes their failures.
-func (c *busy) probe(level gocb.DurabilityLevel) (stop func() string) {
+func (c *busyCluster) probe(level gocb.DurabilityLevel) (stop func() string) {
 	ctx, cancel := context.WithCancel(c.t.Context())
 	var (
 		writers     sync.WaitGroup
@@ -178,9 +178,9 @@ func (c *busy) probe(level gocb.DurabilityLevel) (stop func() string) {
 		}
 	}
 	writers.Go(func() {
-		pace := time.NewTicker(200 * time.Millisecond)
-		defer pace.Stop()
-		for ; ctx.Err() == nil; <-pace.C {
+		ticker := time.NewTicker(200 * time.Millisecond)
+		defer ticker.Stop()
+		for ; ctx.Err() == nil; <-ticker.C {
 			all++
 			key := fmt.Sprint("probe", level, all)
 			writers.Go(func() { write(key) })

@@ -16,7 +16,7 @@ func TestADowngradeThatCannotReadTheStore(t *testing.T) {
 		c.stops("shearpin machines upgrade old.deb --yes", `(?s)has schema version.*can't read the cluster's store`)
 		assert.Equal(c.t, before, c.starts("shearpin"))
 	})
-	c.step("it is forced", func(*site) {
+	c.step("it is forced", func(*deployment) {
 		c.run("shearpin machines upgrade old.deb --yes --force")
 		c.stops("shearpin wait --idle --timeout 5s", "timed out")
 	})

@@ -30,7 +30,7 @@ func (h *handshakes) dial(ctx context.Context, network, addr string) (net.Conn, 
 	if err != nil {
 		return nil, err
 	}
-	return &shaken{Conn: conn, of: h}, nil
+	return &handshakeConn{Conn: conn, of: h}, nil
 }
 
 // asks are the features that the DCP connections so far have requested.
@@ -40,65 +40,65 @@ func (h *handshakes) asks() [][]mcbp.Feature {
 	return append([][]mcbp.Feature(nil), h.asked...)
 }
 
-// shaken is a connection whose answers pass one frame at a time until it is open.
-type shaken struct {
+// handshakeConn is a connection whose answers pass one frame at a time until it is open.
+type handshakeConn struct {
 	net.Conn
 	of     *handshakes
 	ready  []byte
 	opened bool
 }
 
-func (s *shaken) Write(b []byte) (int, error) {
-	if f := mcbp.Frame(b); !s.opened && f.Opcode() == mcbp.OpHello && len(f.Key()) > 0 && string(f.Key()[:min(15, f.KeyLen())]) == "shearpin:proxy-" {
+func (c *handshakeConn) Write(b []byte) (int, error) {
+	if f := mcbp.Frame(b); !c.opened && f.Opcode() == mcbp.OpHello && len(f.Key()) > 0 && string(f.Key()[:min(15, f.KeyLen())]) == "shearpin:proxy-" {
 		var features []mcbp.Feature
 		for v := f.Value(); len(v) >= 2; v = v[2:] {
 			features = append(features, mcbp.Feature(binary.BigEndian.Uint16(v)))
 		}
-		s.of.mu.Lock()
-		s.of.asked = append(s.of.asked, features)
-		s.of.mu.Unlock()
+		c.of.mu.Lock()
+		c.of.asked = append(c.of.asked, features)
+		c.of.mu.Unlock()
 	}
-	return s.Conn.Write(b)
+	return c.Conn.Write(b)
 }
 
-func (s *shaken) Read(b []byte) (int, error) {
-	if len(s.ready) == 0 {
-		if s.opened {
-			return s.Conn.Read(b)
+func (c *handshakeConn) Read(b []byte) (int, error) {
+	if len(c.ready) == 0 {
+		if c.opened {
+			return c.Conn.Read(b)
 		}
-		if err := s.next(); err != nil {
+		if err := c.next(); err != nil {
 			return 0, err
 		}
 	}
-	n := copy(b, s.ready)
-	s.ready = s.ready[n:]
+	n := copy(b, c.ready)
+	c.ready = c.ready[n:]
 	return n, nil
 }
 
-func (s *shaken) next() error {
+func (c *handshakeConn) next() error {
 	header := make(mcbp.Frame, mcbp.HeaderLen)
-	if _, err := io.ReadFull(s.Conn, header); err != nil {
+	if _, err := io.ReadFull(c.Conn, header); err != nil {
 		return err
 	}
 	f := make(mcbp.Frame, mcbp.HeaderLen+int(header.BodyLen()))
 	copy(f, header)
-	if _, err := io.ReadFull(s.Conn, f[mcbp.HeaderLen:]); err != nil {
+	if _, err := io.ReadFull(c.Conn, f[mcbp.HeaderLen:]); err != nil {
 		return err
 	}
 	switch {
-	case f.Opcode() == mcbp.OpHello && s.of.refuse:
+	case f.Opcode() == mcbp.OpHello && c.of.refuse:
 		for v := f.Value(); len(v) >= 2; v = v[2:] {
 			if mcbp.Feature(binary.BigEndian.Uint16(v)) == mcbp.FeatureSnappy {
 				binary.BigEndian.PutUint16(v, uint16(mcbp.FeatureJSON)) // repeated: the list is a set
 			}
 		}
 	case f.Opcode() == mcbp.OpDCPOpen:
-		if s.of.hold != nil {
-			<-s.of.hold
+		if c.of.hold != nil {
+			<-c.of.hold
 		}
-		s.opened = true
+		c.opened = true
 	}
-	s.ready = f
+	c.ready = f
 	return nil
 }
 

@@ -32,8 +32,8 @@ var (
 	everyVerb = []string{"%v", "%+v", "%#v", "%s", "%q", "%d", "%x", "%X", "%t", "%f", "%c", "%U"}
 )
 
-// told returns every rendering of a value by fmt, slog handlers and an encoder, also when it is nested.
-func told(value any, verbs []string) string {
+// allFormats returns every rendering of a value by fmt, slog handlers and an encoder, also when it is nested.
+func allFormats(value any, verbs []string) string {
 	var out bytes.Buffer
 	debug := &slog.HandlerOptions{Level: slog.LevelDebug}
 	log := slog.New(slog.NewMultiHandler(slog.NewTextHandler(&out, debug), slog.NewJSONHandler(&out, debug)))
@@ -58,7 +58,7 @@ func requireDiscreet(t *testing.T, secret string, value any) {
 
 func requireDiscreetIn(t *testing.T, secret string, value any, verbs []string) {
 	t.Helper()
-	text := told(value, verbs)
+	text := allFormats(value, verbs)
 	for _, form := range []string{
 		secret, hex.EncodeToString([]byte(secret)), strings.ToUpper(hex.EncodeToString([]byte(secret))),
 		base64.StdEncoding.EncodeToString([]byte(secret)), strings.Trim(fmt.Sprintf("%d", []byte(secret)), "[]"),
@@ -74,7 +74,7 @@ func requireDiscreetIn(t *testing.T, secret string, value any, verbs []string) {
 func TestNoConfigurationAndNoHandleShowsThePassword(t *testing.T) {
 	long.Only(t)
 	const secret = "pa55w0rd-of-the-manager"
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	credentials := kv.Credentials{User: user, Password: secret}
 

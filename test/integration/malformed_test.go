@@ -127,7 +127,7 @@ func TestAMalformedFrameCrashesOneConnection(t *testing.T) {
 				}
 				assert.Equal(t, want, link.Incarnation, "link %d", link.Conn)
 			}
-			for _, e := range p.exited() {
+			for _, e := range p.exitEvents() {
 				assert.True(t, strings.HasSuffix(e.Supervisor, fmt.Sprintf("/%d", struck)), "%s of %s exited too", e.ID, e.Supervisor)
 			}
 			for _, at := range []uint16{0, 1, 2, 3, vb} {

@@ -95,7 +95,7 @@ func TestHangingPeersBlockNeitherStatusNorOtherReplications(t *testing.T) {
 		hung[name] = silentPeer(t)
 		changes[uint16(i)] = name
 	}
-	p := newPair(t, healthy, dcp.Limits{Connect: patience, Join: 2 * patience}, func(p *pair) {
+	p := newPair(t, healthy, dcp.Limits{Connect: testTimeout, Join: 2 * testTimeout}, func(p *pair) {
 		p.tune = func(opts *dcp.Options) {
 			known := opts.Endpoints
 			opts.Endpoints = func(node string) (kv.Endpoint, bool) {
@@ -120,8 +120,8 @@ func TestHangingPeersBlockNeitherStatusNorOtherReplications(t *testing.T) {
 	require.NoError(t, p.manager.Shut(p.ctx), "nor the end")
 }
 
-// deaf drops some of the requests to consumers.
-type deaf struct {
+// requestDropper drops some of the requests to consumers.
+type requestDropper struct {
 	to    func(f mcbp.Frame) bool
 	heard atomic.Int64
 }
@@ -133,7 +133,7 @@ func toTakeovers(f mcbp.Frame) bool {
 	return f.Opcode() == mcbp.OpDCPAddStream && err == nil && add.Flags == mcbp.StreamFlagTakeover
 }
 
-func (d *deaf) Received(c kvnode.Connection, _ uint16, f mcbp.Frame) kvnode.Action {
+func (d *requestDropper) Received(c kvnode.Connection, _ uint16, f mcbp.Frame) kvnode.Action {
 	if c.Role != kvnode.RoleConsumer || f.IsResponse() || !d.to(f) {
 		return kvnode.Action{}
 	}
@@ -141,12 +141,14 @@ func (d *deaf) Received(c kvnode.Connection, _ uint16, f mcbp.Frame) kvnode.Acti
 	return kvnode.Action{Drop: true}
 }
 
-func (*deaf) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action { return kvnode.Action{} }
+func (*requestDropper) Sending(kvnode.Connection, uint16, mcbp.Frame) kvnode.Action {
+	return kvnode.Action{}
+}
 
 // A takeover that hangs holds up no other vbucket.
 func TestATakeoverThatHangsHoldsUpNobody(t *testing.T) {
-	hook := &deaf{to: toTakeovers}
-	p := newPair(t, healthy, dcp.Limits{Add: patience}, func(p *pair) { p.hooks = hook })
+	hook := &requestDropper{to: toTakeovers}
+	p := newPair(t, healthy, dcp.Limits{Add: testTimeout}, func(p *pair) { p.hooks = hook })
 	require.NoError(t, p.apply(5))
 	done := background(func() error { return p.manager.Takeover(p.ctx, 1, "move", 5, producer) })
 	p.eventually("it is being asked", func() bool { return hook.heard.Load() == 1 })
@@ -161,7 +163,7 @@ func TestATakeoverThatHangsHoldsUpNobody(t *testing.T) {
 // The engine does not answer the closes of a planned stop.
 func TestShutEndsThoughTheConsumerHangs(t *testing.T) {
 	long.Only(t)
-	hook := &deaf{to: toCloses}
+	hook := &requestDropper{to: toCloses}
 	p := newPair(t, healthy, dcp.Limits{Close: 500 * time.Millisecond}, func(p *pair) { p.hooks = hook })
 	require.NoError(t, p.apply(5, 6))
 	done := background(func() error { return p.manager.Shut(p.ctx) })

@@ -22,9 +22,9 @@ func measured(registry prometheus.Registerer) func(*pair) {
 	return func(p *pair) { p.tune = func(o *dcp.Options) { o.Metrics = registry } }
 }
 
-// figure is the sum of a metric over the series that have all the labels, given as name=value; for a histogram it is
+// metricSum is the sum of a metric over the series that have all the labels, given as name=value; for a histogram it is
 // the count. All our counts are whole numbers.
-func figure(t *testing.T, from prometheus.Gatherer, name string, labels ...string) int {
+func metricSum(t *testing.T, from prometheus.Gatherer, name string, labels ...string) int {
 	t.Helper()
 	families, err := from.Gather()
 	require.NoError(t, err)
@@ -80,10 +80,10 @@ shearpin_replication_streams{bucket="orders",consumer="n1",producer="n0",state="
 shearpin_replication_streams{bucket="orders",consumer="n1",producer="n0",state="takeover"} 0
 `), "shearpin_replication_connections", "shearpin_replication_link_up", "shearpin_replication_streams",
 		"shearpin_replication_restarts_total", "shearpin_replication_give_ups_total", "shearpin_replication_connect_failures_total"))
-	assert.Equal(t, 3, figure(t, registry, "shearpin_stream_setup_duration_seconds"))
+	assert.Equal(t, 3, metricSum(t, registry, "shearpin_stream_setup_duration_seconds"))
 	for _, name := range []string{"shearpin_proxy_bytes_total", "shearpin_proxy_frames_total"} {
-		assert.GreaterOrEqual(t, figure(t, registry, name, "direction=producer_to_consumer"), 100)
-		assert.Positive(t, figure(t, registry, name, "direction=consumer_to_producer"))
+		assert.GreaterOrEqual(t, metricSum(t, registry, name, "direction=producer_to_consumer"), 100)
+		assert.Positive(t, metricSum(t, registry, name, "direction=consumer_to_producer"))
 	}
 
 	for range 2 { // the first one closes the streams, the second one finds the link idle
@@ -93,7 +93,7 @@ shearpin_replication_streams{bucket="orders",consumer="n1",producer="n0",state="
 		n, err := testutil.GatherAndCount(registry, "shearpin_replication_link_up", "shearpin_proxy_bytes_total")
 		return err == nil && n == 0
 	})
-	assert.Equal(t, 3, figure(t, registry, "shearpin_stream_setup_duration_seconds"))
+	assert.Equal(t, 3, metricSum(t, registry, "shearpin_stream_setup_duration_seconds"))
 }
 
 func TestMetricsOfACrash(t *testing.T) {
@@ -102,18 +102,18 @@ func TestMetricsOfACrash(t *testing.T) {
 	require.NoError(t, p.apply(0, 1, 2))
 	p.write(0, 100)
 	p.requireReplicated(0)
-	before := figure(t, registry, "shearpin_proxy_bytes_total")
+	before := metricSum(t, registry, "shearpin_proxy_bytes_total")
 	p.plan.Arm()
 	require.Error(t, p.apply(10, 11, 12))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_stream_ends_total", "status=state_changed", "phase=adding", "producer=n0"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_stream_ends_total", "status=state_changed", "phase=adding", "producer=n0"))
 	p.eventually("the streams come back", func() bool { return len(p.streams()) == 3 })
-	assert.Equal(t, 3, figure(t, registry, "shearpin_replication_streams"))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_replication_link_up", "producer=n0"))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_replication_restarts_total"))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_replication_restarts_total", "reason=unexpected_stream_end", "producer=n0", "consumer=n1", "bucket=orders"))
-	assert.Greater(t, figure(t, registry, "shearpin_proxy_bytes_total"), before, "the bytes of the connections before still count")
+	assert.Equal(t, 3, metricSum(t, registry, "shearpin_replication_streams"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_link_up", "producer=n0"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total", "reason=unexpected_stream_end", "producer=n0", "consumer=n1", "bucket=orders"))
+	assert.Greater(t, metricSum(t, registry, "shearpin_proxy_bytes_total"), before, "the bytes of the connections before still count")
 	require.NoError(t, p.manager.Fence(p.ctx, 0, producer))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_replication_restarts_total", "reason=fenced"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_restarts_total", "reason=fenced"))
 }
 
 // Streams that end because of a takeover are not failures, and are counted separately from those that end late.
@@ -123,21 +123,21 @@ func TestMetricsOfATakeover(t *testing.T) {
 	require.NoError(t, p.apply(5))
 	p.plan.Arm()
 	require.NoError(t, p.manager.Takeover(p.ctx, 1, "move", 5, producer))
-	p.eventually("the takeover's stream has ended too", func() bool { return figure(t, registry, "shearpin_stream_ends_total") == 2 })
-	assert.Equal(t, 1, figure(t, registry, "shearpin_stream_ends_total", "phase=stale", "status=closed"))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_stream_setup_duration_seconds"), "a takeover is no set-up")
-	assert.Zero(t, figure(t, registry, "shearpin_replication_streams"))
-	assert.Zero(t, figure(t, registry, "shearpin_replication_restarts_total"))
+	p.eventually("the takeover's stream has ended too", func() bool { return metricSum(t, registry, "shearpin_stream_ends_total") == 2 })
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_stream_ends_total", "phase=stale", "status=closed"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_stream_setup_duration_seconds"), "a takeover is no set-up")
+	assert.Zero(t, metricSum(t, registry, "shearpin_replication_streams"))
+	assert.Zero(t, metricSum(t, registry, "shearpin_replication_restarts_total"))
 }
 
 func TestMetricsOfAPeerThatIsNotThere(t *testing.T) {
 	registry := prometheus.NewPedanticRegistry()
 	p := newPair(t, healthy, dcp.Limits{Join: 50 * time.Millisecond}, measured(registry))
 	require.ErrorIs(t, p.manager.Apply(p.ctx, 1, "", map[uint16]string{0: "n7"}), dcp.ErrUnknownNode)
-	assert.Positive(t, figure(t, registry, "shearpin_replication_connect_failures_total", "producer=n7", "role=producer", "step=unknown_node"))
-	assert.Zero(t, figure(t, registry, "shearpin_replication_connect_failures_total", "role=consumer"))
-	assert.Zero(t, figure(t, registry, "shearpin_replication_link_up", "producer=n7"))
-	assert.Equal(t, 1, figure(t, registry, "shearpin_replication_connections", "state=connecting"))
+	assert.Positive(t, metricSum(t, registry, "shearpin_replication_connect_failures_total", "producer=n7", "role=producer", "step=unknown_node"))
+	assert.Zero(t, metricSum(t, registry, "shearpin_replication_connect_failures_total", "role=consumer"))
+	assert.Zero(t, metricSum(t, registry, "shearpin_replication_link_up", "producer=n7"))
+	assert.Equal(t, 1, metricSum(t, registry, "shearpin_replication_connections", "state=connecting"))
 }
 
 // When a manager ends, under any supervisor, its metrics leave the registerer, and those of other managers stay.

@@ -36,8 +36,8 @@ const (
 // healthy means no fault.
 const healthy fault.Kind = 0
 
-// patience limits every wait; a working test never gets near it.
-const patience = 20 * time.Second
+// testTimeout limits every wait; a working test never gets near it.
+const testTimeout = 20 * time.Second
 
 type dialer = func(ctx context.Context, network, addr string) (net.Conn, error)
 
@@ -70,17 +70,17 @@ type pair struct {
 	// without are the privileges that the manager's user lacks, by node.
 	without map[string][]string
 
-	mu    sync.Mutex
-	dials map[string]dialer // the manager's dialers, by node; the default is a net.Dialer
-	exits []supervisor.Event
-	news  []dcp.Event
+	mu        sync.Mutex
+	dials     map[string]dialer // the manager's dialers, by node; the default is a net.Dialer
+	exits     []supervisor.Event
+	published []dcp.Event
 }
 
 // newPair starts everything: all vbuckets are active on the producer and replicas on the consumer. A fault plan is made
 // unless kind is healthy; it is not armed yet.
 func newPair(t *testing.T, kind fault.Kind, limits dcp.Limits, prepare ...func(*pair)) *pair {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testTimeout)
 	t.Cleanup(cancel)
 	p := &pair{
 		t: t, ctx: ctx, nodes: map[string]*kvnode.Node{}, clients: map[string]*kv.Client{}, script: fault.NewScript(1),
@@ -129,15 +129,15 @@ func (p *pair) startManager(limits dcp.Limits) {
 	system := actors.NewSystem(actors.Options{Logger: slog.New(slog.DiscardHandler)})
 	p.system = system
 	events, tree := actors.NewBus[dcp.Event](), actors.NewBus[supervisor.Event]()
-	news, exits := events.Subscribe(1024), tree.Subscribe(1024)
+	published, exits := events.Subscribe(1024), tree.Subscribe(1024)
 	stop, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
 		for {
 			select {
-			case e := <-news.C():
+			case e := <-published.C():
 				p.mu.Lock()
-				p.news = append(p.news, e)
+				p.published = append(p.published, e)
 				p.mu.Unlock()
 			case e := <-exits.C():
 				p.mu.Lock()
@@ -164,11 +164,11 @@ func (p *pair) startManager(limits dcp.Limits) {
 	require.NoError(p.t, err)
 	p.manager = m
 	p.t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		require.NoError(p.t, m.Stop(ctx))
 		require.NoError(p.t, system.Close(ctx))
-		news.Close()
+		published.Close()
 		exits.Close()
 		close(stop)
 		<-done
@@ -209,7 +209,7 @@ func (p *pair) write(vb uint16, n int) {
 
 // eventually waits for a condition that depends on another process.
 func (p *pair) eventually(what string, holds func() bool) {
-	require.Eventually(p.t, holds, patience, time.Millisecond, what)
+	require.Eventually(p.t, holds, testTimeout, time.Millisecond, what)
 }
 
 func (p *pair) digest(node string, vb uint16) string {
@@ -232,7 +232,7 @@ func (p *pair) requireReplicated(vb uint16) {
 func (p *pair) events() []dcp.Event {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.Clone(p.news)
+	return slices.Clone(p.published)
 }
 
 func (p *pair) crashes() []dcp.ReplicationCrashed {
@@ -255,8 +255,8 @@ func (p *pair) incarnation() int {
 	return int(status.Links[0].Incarnation)
 }
 
-// exited are the exits seen by supervisors, in order.
-func (p *pair) exited() []supervisor.Event {
+// exitEvents are the exits seen by supervisors, in order.
+func (p *pair) exitEvents() []supervisor.Event {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var all []supervisor.Event

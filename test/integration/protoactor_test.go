@@ -25,7 +25,7 @@ import (
 	"github.com/shearpin/shearpin/test/memnet"
 )
 
-// spectator is an actor that knows a cluster only through Proto.Actor: it gets the EventStream, and watches the processes that it hears of.
+// spectator is an actor that knows a cluster only through Proto.Actor: it gets the EventStream, and watches the processes that it learns of.
 type spectator struct {
 	// started has the incarnations of each supervised child, by ID, and reasons has an entry for each Terminated, by address.
 	started  map[string][]*actor.PID
@@ -65,11 +65,11 @@ func TestAProgramOnProtoActorSeesTheCrashAndTheAbort(t *testing.T) {
 				self := system.Root.Spawn(actor.PropsFromProducer(func() actor.Actor { return s }))
 				system.EventStream.Subscribe(func(event any) { system.Root.Send(self, event) })
 				cluster := growingCluster(t, system, kind)
-				rebalanceAnd := func(look func()) {
+				rebalanceAnd := func(poll func()) {
 					_, err := cluster.Rebalance(t.Context(), rebalance.Request{})
 					require.NoError(t, err)
 					actortest.Elapse(time.Second) // far less than any timeout
-					require.NoError(t, system.Root.RequestFuture(self, look, time.Minute).Wait())
+					require.NoError(t, system.Root.RequestFuture(self, poll, time.Minute).Wait())
 				}
 
 				var seen spectator

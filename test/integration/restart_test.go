@@ -20,8 +20,8 @@ import (
 	"github.com/shearpin/shearpin/test/long"
 )
 
-// disked is a cluster of three nodes with disks, each of which can be killed, wiped and restarted.
-type disked struct {
+// persistentCluster is a cluster of three nodes with disks, each of which can be killed, wiped and restarted.
+type persistentCluster struct {
 	t       *testing.T
 	nodes   map[string]*kvnode.Node
 	login   kv.Credentials
@@ -30,49 +30,49 @@ type disked struct {
 
 const diskedVBuckets = 12
 
-func newDisked(t *testing.T, replicas int) *disked {
+func newDisked(t *testing.T, replicas int) *persistentCluster {
 	t.Helper()
-	d := &disked{t: t, nodes: map[string]*kvnode.Node{}, login: kv.Credentials{User: "manager", Password: "secret"}}
-	var said bytes.Buffer
+	c := &persistentCluster{t: t, nodes: map[string]*kvnode.Node{}, login: kv.Credentials{User: "manager", Password: "secret"}}
+	var output bytes.Buffer
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(said.String())
+			t.Log(output.String())
 		}
 	})
-	config := rebalance.Config{Credentials: d.login, JanitorInterval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&said, nil))}
+	config := rebalance.Config{Credentials: c.login, JanitorInterval: 100 * time.Millisecond, Log: slog.New(slog.NewTextHandler(&output, nil))}
 	for i := range 3 {
 		name := fmt.Sprintf("n%d", i)
 		node, err := kvnode.Start(kvnode.Options{
-			Name: name, User: d.login.User, Password: d.login.Password, Dir: t.TempDir(), DiskNoSync: true,
+			Name: name, User: c.login.User, Password: c.login.Password, Dir: t.TempDir(), DiskNoSync: true,
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, node.Close()) })
-		d.nodes[name] = node
+		c.nodes[name] = node
 		config.Nodes = append(config.Nodes, rebalance.Node{Name: name, Addr: node.Addr()})
 	}
 	cluster, err := rebalance.Open(t.Context(), config)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cluster.Close(context.WithoutCancel(t.Context()))) })
-	d.cluster = cluster
+	c.cluster = cluster
 	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: diskedVBuckets, Replicas: replicas}))
-	return d
+	return c
 }
 
 // onActive runs do on the node that is active for a vbucket, and retries until it succeeds.
-func (d *disked) onActive(vb uint16, do func(ctx context.Context, client *kv.Client) error) {
-	d.t.Helper()
-	eventually(d.t, func() error {
-		ctx, cancel := context.WithTimeout(d.t.Context(), 5*time.Second)
+func (c *persistentCluster) onActive(vb uint16, do func(ctx context.Context, client *kv.Client) error) {
+	c.t.Helper()
+	eventually(c.t, func() error {
+		ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
 		defer cancel()
-		m, err := d.cluster.Map(ctx, "orders")
+		m, err := c.cluster.Map(ctx, "orders")
 		if err != nil {
 			return err
 		}
-		node := d.nodes[m[vb].Active()]
+		node := c.nodes[m[vb].Active()]
 		if node == nil {
 			return errors.New("no active")
 		}
-		client, err := kv.Connect(ctx, kv.Endpoint{Node: node.Name(), Addr: node.Addr(), Credentials: d.login}, "orders")
+		client, err := kv.Connect(ctx, kv.Endpoint{Node: node.Name(), Addr: node.Addr(), Credentials: c.login}, "orders")
 		if err != nil {
 			return err
 		}
@@ -97,10 +97,10 @@ func eventually(t *testing.T, try func() error) {
 }
 
 // write writes a document to each vbucket, and waits until it is on disk.
-func (d *disked) write(key string) {
-	d.t.Helper()
+func (c *persistentCluster) write(key string) {
+	c.t.Helper()
 	for vb := range uint16(diskedVBuckets) {
-		d.onActive(vb, func(ctx context.Context, client *kv.Client) error {
+		c.onActive(vb, func(ctx context.Context, client *kv.Client) error {
 			token, err := client.Set(ctx, vb, key, []byte(key), 0, 0, 0)
 			if err != nil {
 				return err
@@ -110,11 +110,11 @@ func (d *disked) write(key string) {
 	}
 }
 
-func (d *disked) requireRead(keys ...string) {
-	d.t.Helper()
+func (c *persistentCluster) requireRead(keys ...string) {
+	c.t.Helper()
 	for vb := range uint16(diskedVBuckets) {
 		for _, key := range keys {
-			d.onActive(vb, func(ctx context.Context, client *kv.Client) error {
+			c.onActive(vb, func(ctx context.Context, client *kv.Client) error {
 				item, err := client.Get(ctx, vb, key)
 				if err == nil && string(item.Value) != key {
 					err = fmt.Errorf("%s is %q", key, item.Value)
@@ -126,17 +126,17 @@ func (d *disked) requireRead(keys ...string) {
 }
 
 // requireWhole waits until every member of every chain has its copy and its stream.
-func (d *disked) requireWhole() {
-	d.t.Helper()
-	eventually(d.t, func() error {
-		report, err := d.cluster.Janitor(d.t.Context())
+func (c *persistentCluster) requireWhole() {
+	c.t.Helper()
+	eventually(c.t, func() error {
+		report, err := c.cluster.Janitor(c.t.Context())
 		if err == nil {
 			err = report.Problem()
 		}
 		if err != nil {
 			return err
 		}
-		m, err := d.cluster.Map(d.t.Context(), "orders")
+		m, err := c.cluster.Map(c.t.Context(), "orders")
 		for vb, chain := range m {
 			if slices.Contains(chain, vbmap.Undefined) {
 				return fmt.Errorf("vb %d is on %v", vb, chain)
@@ -152,15 +152,15 @@ func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 	long.Only(t)
 	for _, replicas := range []int{0, 1} {
 		t.Run(fmt.Sprint(replicas), func(t *testing.T) {
-			d := newDisked(t, replicas)
-			d.write("before")
-			for _, node := range d.nodes {
+			c := newDisked(t, replicas)
+			c.write("before")
+			for _, node := range c.nodes {
 				node.Kill()
 				require.NoError(t, node.Restart())
-				d.requireRead("before")
-				d.write("after")
+				c.requireRead("before")
+				c.write("after")
 			}
-			d.requireWhole()
+			c.requireWhole()
 		})
 	}
 }
@@ -168,43 +168,43 @@ func TestANodeThatWasStartedAgainLetsClientsIn(t *testing.T) {
 // A node that comes back with an empty disk gets the bucket again, and its copies from the others.
 func TestANodeThatCameBackEmptyIsFilledAgain(t *testing.T) {
 	long.Only(t)
-	d := newDisked(t, 1)
-	d.write("before")
+	c := newDisked(t, 1)
+	c.write("before")
 	for _, name := range []string{"n0", "n1", "n2"} {
-		d.requireWhole()
-		d.awaitReplicas()
-		node := d.nodes[name]
+		c.requireWhole()
+		c.awaitReplicas()
+		node := c.nodes[name]
 		node.Kill()
 		require.NoError(t, node.Wipe())
 		require.NoError(t, node.Restart())
-		d.requireRead("before")
+		c.requireRead("before")
 	}
-	d.requireWhole()
+	c.requireWhole()
 }
 
 // awaitReplicas waits until every replica has everything that its active has.
-func (d *disked) awaitReplicas() {
-	d.t.Helper()
-	m, err := d.cluster.Map(d.t.Context(), "orders")
-	require.NoError(d.t, err)
+func (c *persistentCluster) awaitReplicas() {
+	c.t.Helper()
+	m, err := c.cluster.Map(c.t.Context(), "orders")
+	require.NoError(c.t, err)
 	for vb, chain := range m {
 		var high uint64
-		d.onActive(uint16(vb), func(ctx context.Context, client *kv.Client) error {
+		c.onActive(uint16(vb), func(ctx context.Context, client *kv.Client) error {
 			info, err := client.VBucketSeqno(ctx, uint16(vb))
 			high = info.High
 			return err
 		})
 		for _, name := range chain[1:] {
-			client, err := kv.Connect(d.t.Context(), kv.Endpoint{Node: name, Addr: d.nodes[name].Addr(), Credentials: d.login}, "orders")
-			require.NoError(d.t, err)
-			eventually(d.t, func() error {
-				info, err := client.VBucketSeqno(d.t.Context(), uint16(vb))
+			client, err := kv.Connect(c.t.Context(), kv.Endpoint{Node: name, Addr: c.nodes[name].Addr(), Credentials: c.login}, "orders")
+			require.NoError(c.t, err)
+			eventually(c.t, func() error {
+				info, err := client.VBucketSeqno(c.t.Context(), uint16(vb))
 				if err == nil && info.High != high {
 					err = fmt.Errorf("vb %d on %s has %d of %d", vb, name, info.High, high)
 				}
 				return err
 			})
-			require.NoError(d.t, client.Close())
+			require.NoError(c.t, client.Close())
 		}
 	}
 }

@@ -81,8 +81,8 @@ func TestABrokenStreamSetupFailsAtOnce(t *testing.T) {
 			require.ErrorAs(t, err, &crash)
 			assert.Equal(t, c.role, crash.Role)
 			c.check(t, err)
-			p.eventually("the supervisor sees it", func() bool { return len(p.exited()) > 0 })
-			assert.Equal(t, c.role+" connection", p.exited()[0].ID, "the true cause exits first")
+			p.eventually("the supervisor sees it", func() bool { return len(p.exitEvents()) > 0 })
+			assert.Equal(t, c.role+" connection", p.exitEvents()[0].ID, "the true cause exits first")
 			require.NoError(t, p.apply(10), "once is over")
 			for _, vb := range []uint16{7, 10} {
 				p.write(vb, 5)
@@ -125,11 +125,11 @@ func TestAnUnansweredStreamSetupTimesOut(t *testing.T) {
 	}
 }
 
-// shallow accepts sockets with small buffers. Otherwise the kernel would buffer more than flow control allows to be
+// smallBufferListener accepts sockets with small buffers. Otherwise the kernel would buffer more than flow control allows to be
 // sent, and nothing would wait for the peer.
-type shallow struct{ net.Listener }
+type smallBufferListener struct{ net.Listener }
 
-func (l shallow) Accept() (net.Conn, error) {
+func (l smallBufferListener) Accept() (net.Conn, error) {
 	conn, err := l.Listener.Accept()
 	if err == nil {
 		err = conn.(*net.TCPConn).SetReadBuffer(64 << 10)
@@ -144,7 +144,7 @@ func TestAConsumerThatStopsReadingIsDetected(t *testing.T) {
 		p.listen = func() net.Listener {
 			l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 			require.NoError(t, err)
-			return shallow{l}
+			return smallBufferListener{l}
 		}
 	})
 	require.NoError(t, p.apply(10))

@@ -54,7 +54,7 @@ func TestThePasswordIsInNoLogNoCrashReportAndNoError(t *testing.T) {
 
 	for name, c := range map[string]struct {
 		endpoints func(string) (kv.Endpoint, bool)
-		said      string
+		output    string
 	}{
 		"refused":     {func(string) (kv.Endpoint, bool) { return good, true }, "authentication failed"},
 		"disproved":   {func(string) (kv.Endpoint, bool) { e := good; e.Addr = scram; return e, true }, "SCRAM-SHA512"},
@@ -77,8 +77,8 @@ func TestThePasswordIsInNoLogNoCrashReportAndNoError(t *testing.T) {
 			log := slog.New(slog.NewMultiHandler(slog.NewTextHandler(&out, debug), slog.NewJSONHandler(&out, debug)))
 			system := actors.NewSystem(actors.Options{Logger: log})
 			events, tree := actors.NewBus[dcp.Event](), actors.NewBus[supervisor.Event]()
-			news, exits := events.Subscribe(1024), tree.Subscribe(1024)
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			published, exits := events.Subscribe(1024), tree.Subscribe(1024)
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			m, err := dcp.Start(ctx, dcp.Options{
 				System: system, Bucket: bucket, Consumer: consumer, Endpoints: c.endpoints, Log: log, Events: events, SupervisorEvents: tree,
@@ -97,20 +97,20 @@ func TestThePasswordIsInNoLogNoCrashReportAndNoError(t *testing.T) {
 			show(m.Fence(short, 1, producer))
 			status, err := m.Status(ctx)
 			show(status, err)
-			require.Eventually(t, func() bool { return strings.Contains(out.String(), c.said) }, patience, time.Millisecond, c.said)
+			require.Eventually(t, func() bool { return strings.Contains(out.String(), c.output) }, testTimeout, time.Millisecond, c.output)
 			_ = m.Stop(ctx) // it may have given up by itself
 			require.NoError(t, system.Close(ctx))
-			news.Close()
+			published.Close()
 			exits.Close()
-			for e := range news.C() {
+			for e := range published.C() {
 				show(e)
 			}
 			for e := range exits.C() {
 				show(e)
 			}
-			said := out.String()
-			if at := strings.Index(said, secret); at >= 0 {
-				assert.Fail(t, "the password is in it", "…%s", said[max(0, at-300):at+len(secret)])
+			output := out.String()
+			if at := strings.Index(output, secret); at >= 0 {
+				assert.Fail(t, "the password is in it", "…%s", output[max(0, at-300):at+len(secret)])
 			}
 		})
 	}

@@ -53,8 +53,8 @@ func crashes(t *testing.T, kind fault.Kind, limits dcp.Limits, child string, che
 	p.eventually("the crash is published", func() bool { return len(p.crashes()) == 1 })
 	check(t, p.crashes()[0].Reason, record)
 	assert.EqualValues(t, 1, p.crashes()[0].Incarnation)
-	p.eventually("the supervisor sees it", func() bool { return len(p.exited()) > 0 })
-	first := p.exited()[0]
+	p.eventually("the supervisor sees it", func() bool { return len(p.exitEvents()) > 0 })
+	first := p.exitEvents()[0]
 	assert.Equal(t, child, first.ID, "the true cause exits first")
 	check(t, first.Reason, record)
 

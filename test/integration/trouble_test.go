@@ -38,7 +38,7 @@ func TestAnUnexpectedStreamEndIsPublishedAndTheStreamRestored(t *testing.T) {
 	p.eventually("the end is published", func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		for _, e := range p.news {
+		for _, e := range p.published {
 			if end, ok := e.(dcp.StreamEnded); ok && end.VB == 7 && end.Reason == mcbp.EndStateChanged {
 				return true
 			}

@@ -40,7 +40,7 @@ func TestApplicationsWaitUntilARestartedEngineIsAdmitted(t *testing.T) {
 		_, err := connected.Upsert(key, 1, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelMajority})
 		require.NoError(t, err)
 	}
-	require.NoError(t, h.persisted(2))
+	require.NoError(t, h.awaitPersisted(2))
 
 	h.manager.kill()
 	h.engines[2].kill()
@@ -155,8 +155,8 @@ func TestANodeThatIsAddedBackServesNoOutdatedDocuments(t *testing.T) {
 	require.NoError(t, h.login(h.endpoint(2, shop), "orders"))
 }
 
-// persisted waits until a node has its copies on disk.
-func (h *hosts) persisted(node int) error {
+// awaitPersisted waits until a node has its copies on disk.
+func (h *hosts) awaitPersisted(node int) error {
 	client, err := kv.Connect(h.t.Context(), h.endpoint(node, h.clusterLogin()), "orders")
 	if err != nil {
 		return err
@@ -175,9 +175,9 @@ func (h *hosts) persisted(node int) error {
 // kept out until the bucket is admitted, and at the same time with the cluster's own, which isn't. Use -benchtime 1x with -count: after more
 // kills the node counts as flapping, or has been failed over.
 func BenchmarkAnEnginesRestart(b *testing.B) {
-	s := &site{t: b, dir: b.TempDir()}
-	s.build()
-	h := initHosts(s, 3, 1, "vbuckets: 1024", "vbuckets: 12")
+	pc := &processCluster{t: b, dir: b.TempDir()}
+	pc.build()
+	h := initHosts(pc, 3, 1, "vbuckets: 1024", "vbuckets: 12")
 	h.start()
 	clients := map[string]*gocb.Collection{
 		"application": h.sdk(h.user("add", "shop", "--role", "bucket_full_access:orders")).DefaultCollection(),

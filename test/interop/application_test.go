@@ -25,7 +25,7 @@ var appRate = flag.Int("app.rate", 800, "the most durable changes per second tha
 // application uses the unmodified SDK as a shop would. It changes orders durably, and records that in a history. Sessions get only plain
 // changes, and some expire: they aren't judged, but they change vbuckets whenever an engine lets them.
 type application struct {
-	*site
+	*processCluster
 	documents *gocb.Collection
 	// keys is the number of orders, and that of sessions.
 	keys    int
@@ -53,24 +53,24 @@ func orderKey(i int) string   { return fmt.Sprint("order-", i) }
 func sessionKey(i int) string { return fmt.Sprint("session-", i) }
 
 // startApplication returns once every document has been written. Half of the changes to sessions go through privileged, whose login can use an engine even before its admission.
-func (s *site) startApplication(documents, privileged *gocb.Collection, keys int) *application {
-	a := &application{site: s, documents: documents, keys: keys, history: newHistory(), errors: map[string]int{}}
+func (pc *processCluster) startApplication(documents, privileged *gocb.Collection, keys int) *application {
+	a := &application{processCluster: pc, documents: documents, keys: keys, history: newHistory(), errors: map[string]int{}}
 	a.eachKey(func(i int) bool {
 		_, err := documents.Upsert(sessionKey(i), i, nil)
 		return a.tolerate(err) == nil && a.change(orderKey(i), request{verb: verbUpsert, value: a.newValue()}, 0)
 	})
-	ctx, cancel := context.WithCancel(s.t.Context())
+	ctx, cancel := context.WithCancel(pc.t.Context())
 	var workers sync.WaitGroup
 	for i := range orderWorkers + sessionWorkers {
-		dice, work := rand.New(rand.NewPCG(*killsSeed, uint64(i))), a.useOrder
+		rng, work := rand.New(rand.NewPCG(*killsSeed, uint64(i))), a.useOrder
 		if i >= orderWorkers {
-			work = func(dice *rand.Rand) { a.useSession(dice, []*gocb.Collection{documents, privileged}[i%2]) }
+			work = func(random *rand.Rand) { a.useSession(random, []*gocb.Collection{documents, privileged}[i%2]) }
 		}
 		workers.Go(func() {
 			ticker := time.NewTicker(orderWorkers * time.Second / time.Duration(*appRate))
 			defer ticker.Stop()
 			for ; ctx.Err() == nil; <-ticker.C {
-				work(dice)
+				work(rng)
 			}
 		})
 	}
@@ -78,7 +78,7 @@ func (s *site) startApplication(documents, privileged *gocb.Collection, keys int
 		cancel()
 		workers.Wait()
 	}
-	s.t.Cleanup(a.stop)
+	pc.t.Cleanup(a.stop)
 	return a
 }
 
@@ -86,7 +86,7 @@ func (s *site) startApplication(documents, privileged *gocb.Collection, keys int
 func (a *application) eachKey(try func(i int) bool) {
 	var group errgroup.Group
 	group.SetLimit(orderWorkers)
-	deadline := time.Now().Add(killPatience)
+	deadline := time.Now().Add(killTimeout)
 	for i := range a.keys {
 		group.Go(func() error {
 			for !try(i) {
@@ -104,9 +104,9 @@ func (a *application) eachKey(try func(i int) bool) {
 func (a *application) newValue() int64 { return a.written.Add(1) * 1000 }
 
 // useOrder reads an order before it changes it. Otherwise the change could hide that an earlier one was lost.
-func (a *application) useOrder(dice *rand.Rand) {
-	key := orderKey(dice.IntN(a.keys))
-	seen, cas, ok := a.read(key, dice.IntN(4) == 0)
+func (a *application) useOrder(rng *rand.Rand) {
+	key := orderKey(rng.IntN(a.keys))
+	seen, cas, ok := a.read(key, rng.IntN(4) == 0)
 	if !ok {
 		return
 	}
@@ -114,7 +114,7 @@ func (a *application) useOrder(dice *rand.Rand) {
 	if seen == absent {
 		verbs = []verb{verbUpsert, verbInsert}
 	}
-	a.change(key, request{verbs[dice.IntN(len(verbs))], a.newValue(), seen}, cas)
+	a.change(key, request{verbs[rng.IntN(len(verbs))], a.newValue(), seen}, cas)
 }
 
 func (a *application) read(key string, touch bool) (value int64, cas gocb.Cas, ok bool) {
@@ -168,14 +168,14 @@ func (a *application) change(key string, r request, cas gocb.Cas) bool {
 }
 
 // useSession gives up soon, so that it keeps sending requests to an engine that is coming back.
-func (a *application) useSession(dice *rand.Rand, sessions *gocb.Collection) {
+func (a *application) useSession(rng *rand.Rand, sessions *gocb.Collection) {
 	const timeout = 200 * time.Millisecond
-	key, expiry := sessionKey(dice.IntN(a.keys)), outlastsTest
-	if dice.IntN(8) == 0 {
+	key, expiry := sessionKey(rng.IntN(a.keys)), outlastsTest
+	if rng.IntN(8) == 0 {
 		expiry = 2 * time.Second
 	}
 	var err error
-	switch dice.IntN(8) {
+	switch rng.IntN(8) {
 	case 0:
 		_, err = sessions.Remove(key, &gocb.RemoveOptions{Timeout: timeout})
 	case 1, 2:

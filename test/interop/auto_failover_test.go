@@ -45,14 +45,14 @@ func BenchmarkAutomaticFailover(b *testing.B) {
 		{"machine", func(e, a *process) { a.signal("STOP"); e.signal("STOP") }, func(e, a *process) { e.kill(); a.kill(); e.start(); a.start() }},
 	} {
 		b.Run(fault.name, func(b *testing.B) {
-			s := newHealingSite(b)
+			c := newHealingCluster(b)
 			times := map[string][]time.Duration{}
 			for b.Loop() {
 				if len(times) > 0 {
-					fault.end(s.victim, s.agent)
-					s.addBack()
+					fault.end(c.victim, c.agent)
+					c.addBack()
 				}
-				for unit, took := range s.outage(func() { fault.begin(s.victim, s.agent) }) {
+				for unit, took := range c.outage(func() { fault.begin(c.victim, c.agent) }) {
 					times[unit] = append(times[unit], took)
 				}
 			}
@@ -66,8 +66,8 @@ func BenchmarkAutomaticFailover(b *testing.B) {
 	}
 }
 
-// healingSite has nodes and agents as processes, and a manager in this one. The last node gets the fault.
-type healingSite struct {
+// healingCluster has nodes and agents as processes, and a manager in this one. The last node gets the fault.
+type healingCluster struct {
 	serviceProbe
 	cluster *rebalance.Cluster
 	buckets []string
@@ -75,18 +75,18 @@ type healingSite struct {
 	sdk     *gocb.Collection
 }
 
-// serviceProbe finds out when the other nodes of a site have taken over from the victim.
+// serviceProbe finds out when the other nodes of a cluster have taken over from the victim.
 type serviceProbe struct {
-	*site
+	*processCluster
 	victim *process
 	// connections are by bucket and node. They are made before the fault, because logins take time.
 	connections map[[2]string]*kv.Client
 }
 
-func newHealingSite(b *testing.B) *healingSite {
-	s := &healingSite{serviceProbe: serviceProbe{site: &site{t: b, dir: b.TempDir()}, connections: map[[2]string]*kv.Client{}}, buckets: []string{bucketName}}
-	s.build()
-	kept, err := store.OpenFile(s.path("store.db"))
+func newHealingCluster(b *testing.B) *healingCluster {
+	c := &healingCluster{serviceProbe: serviceProbe{processCluster: &processCluster{t: b, dir: b.TempDir()}, connections: map[[2]string]*kv.Client{}}, buckets: []string{bucketName}}
+	c.build()
+	kept, err := store.OpenFile(c.path("store.db"))
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, kept.Close()) })
 	config := rebalance.Config{Credentials: kv.Credentials{User: user, Password: password}, Store: kept}
@@ -94,50 +94,50 @@ func newHealingSite(b *testing.B) *healingSite {
 		config.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
 	}
 	for i := range *failoverNodes {
-		node := rebalance.Node{Name: fmt.Sprint("n", i), Addr: freeAddress(b), Agent: "unix:" + s.path(fmt.Sprint(i, ".sock"))}
-		s.victim = s.node(node.Name, node.Addr)
-		s.victim.addr = node.Addr
-		s.victim.start()
-		file := s.path("agent-" + node.Name + ".yaml")
+		node := rebalance.Node{Name: fmt.Sprint("n", i), Addr: freeAddress(b), Agent: "unix:" + c.path(fmt.Sprint(i, ".sock"))}
+		c.victim = c.node(node.Name, node.Addr)
+		c.victim.addr = node.Addr
+		c.victim.start()
+		file := c.path("agent-" + node.Name + ".yaml")
 		require.NoError(b, os.WriteFile(file, fmt.Appendf(nil,
 			"{node: %s, engine: %q, listen: %q, state: %[1]s.state, credentials: {user: %[4]q, password_env: SHEARPIN_PASSWORD}}",
 			node.Name, node.Addr, node.Agent, user), 0o600))
-		s.agent = s.shearpin("agent-"+node.Name, "agent", "--config", file)
-		s.agent.start()
-		s.nodes, config.Nodes = append(s.nodes, s.victim), append(config.Nodes, node)
+		c.agent = c.shearpin("agent-"+node.Name, "agent", "--config", file)
+		c.agent.start()
+		c.nodes, config.Nodes = append(c.nodes, c.victim), append(config.Nodes, node)
 	}
-	s.cluster, err = rebalance.Open(b.Context(), config)
+	c.cluster, err = rebalance.Open(b.Context(), config)
 	require.NoError(b, err)
-	b.Cleanup(func() { require.NoError(b, s.cluster.Close(context.Background())) })
+	b.Cleanup(func() { require.NoError(b, c.cluster.Close(context.Background())) })
 	for i := 1; i < *failoverBuckets; i++ {
-		s.buckets = append(s.buckets, fmt.Sprint("more-", i))
+		c.buckets = append(c.buckets, fmt.Sprint("more-", i))
 	}
-	for _, name := range s.buckets {
-		require.NoError(b, s.cluster.CreateBucket(b.Context(), rebalance.BucketConfig{Name: name, VBuckets: *failoverVBuckets, Replicas: 1}))
+	for _, name := range c.buckets {
+		require.NoError(b, c.cluster.CreateBucket(b.Context(), rebalance.BucketConfig{Name: name, VBuckets: *failoverVBuckets, Replicas: 1}))
 	}
-	s.sdk = s.connect(gocb.TimeoutsConfig{}).DefaultCollection()
-	return s
+	c.sdk = c.connect(gocb.TimeoutsConfig{}).DefaultCollection()
+	return c
 }
 
 // outage makes a fault in a healthy cluster, and returns the times.
-func (s *healingSite) outage(fault func()) map[string]time.Duration {
-	ctx, maps := s.t.Context(), map[string]vbmap.Map{}
-	for _, name := range s.buckets {
+func (c *healingCluster) outage(fault func()) map[string]time.Duration {
+	ctx, maps := c.t.Context(), map[string]vbmap.Map{}
+	for _, name := range c.buckets {
 		var err error
-		maps[name], err = s.cluster.Map(ctx, name)
-		require.NoError(s.t, err)
-		s.connectToSuccessors(name, maps[name], kv.Endpoint{Credentials: kv.Credentials{User: user, Password: password}})
+		maps[name], err = c.cluster.Map(ctx, name)
+		require.NoError(c.t, err)
+		c.connectToSuccessors(name, maps[name], kv.Endpoint{Credentials: kv.Credentials{User: user, Password: password}})
 	}
-	keys := s.victimsKeys()
-	s.sdkWrites(keys)
-	s.eventually("all replicas are in sync", func() error {
-		report, err := s.cluster.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: []string{s.victim.name}})
+	keys := c.victimsKeys()
+	c.sdkWrites(keys)
+	c.eventually("all replicas are in sync", func() error {
+		report, err := c.cluster.CheckFailover(ctx, rebalance.FailoverRequest{Nodes: []string{c.victim.name}})
 		if err != nil {
 			return err
 		}
 		return report.Err
 	})
-	require.NoError(s.t, s.cluster.SetAutoFailover(ctx, rebalance.AutoFailoverSettings{
+	require.NoError(c.t, c.cluster.SetAutoFailover(ctx, rebalance.AutoFailoverSettings{
 		Mode: rebalance.AutoFailoverOn, After: rebalance.Seconds(failoverAfter.Seconds()),
 	}))
 	realtime.Jitter(time.Second + time.Duration(time.Now().Nanosecond())) // so that the fault comes anywhere between two health checks
@@ -147,19 +147,19 @@ func (s *healingSite) outage(fault func()) map[string]time.Duration {
 	began := time.Now()
 	fault()
 	sdk.Go(func() {
-		s.sdkWrites(keys)
+		c.sdkWrites(keys)
 		sdkTook = time.Since(began)
 	})
-	s.eventually("the failover begins", func() error {
-		if s.cluster.AutoFailover().Count == 0 {
-			return fmt.Errorf("%+v", s.cluster.AutoFailover().Decision)
+	c.eventually("the failover begins", func() error {
+		if c.cluster.AutoFailover().Count == 0 {
+			return fmt.Errorf("%+v", c.cluster.AutoFailover().Decision)
 		}
 		return nil
 	})
 	decided := time.Since(began)
 	var serving sync.WaitGroup
 	for name, m := range maps {
-		serving.Go(func() { s.awaitService(name, m) })
+		serving.Go(func() { c.awaitService(name, m) })
 	}
 	serving.Wait()
 	served := time.Since(began)
@@ -181,13 +181,13 @@ func (s *serviceProbe) connectToSuccessors(bucket string, m vbmap.Map, login kv.
 }
 
 // victimsKeys returns a key in each of some vbuckets that the victim serves.
-func (s *healingSite) victimsKeys() (keys []string) {
-	client := kvclient.New(kvclient.Options{Bucket: bucketName, Seeds: []string{s.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
+func (c *healingCluster) victimsKeys() (keys []string) {
+	client := kvclient.New(kvclient.Options{Bucket: bucketName, Seeds: []string{c.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
 	defer client.Close()
-	m, err := client.Map(s.t.Context())
-	require.NoError(s.t, err)
+	m, err := client.Map(c.t.Context())
+	require.NoError(c.t, err)
 	for i := 0; len(keys) < 8; i++ {
-		if active, _ := m.Active(m.VBucketOf(fmt.Sprint("key-", i))); active == s.victim.addr {
+		if active, _ := m.Active(m.VBucketOf(fmt.Sprint("key-", i))); active == c.victim.addr {
 			keys = append(keys, fmt.Sprint("key-", i))
 		}
 	}
@@ -195,11 +195,11 @@ func (s *healingSite) victimsKeys() (keys []string) {
 }
 
 // sdkWrites writes all keys at once, and repeats those that time out, as an application would.
-func (s *healingSite) sdkWrites(keys []string) {
+func (c *healingCluster) sdkWrites(keys []string) {
 	var writers sync.WaitGroup
 	for _, key := range keys {
 		writers.Go(func() {
-			assert.Eventually(s.t, func() bool { _, err := s.sdk.Upsert(key, "value", nil); return err == nil }, killPatience, 10*time.Millisecond)
+			assert.Eventually(c.t, func() bool { _, err := c.sdk.Upsert(key, "value", nil); return err == nil }, killTimeout, 10*time.Millisecond)
 		})
 	}
 	writers.Wait()
@@ -231,7 +231,7 @@ func (s *serviceProbe) awaitService(bucket string, before vbmap.Map) {
 
 func (s *serviceProbe) poll(done func() bool) {
 	if !done() {
-		assert.Eventually(s.t, done, killPatience, 20*time.Millisecond)
+		assert.Eventually(s.t, done, killTimeout, 20*time.Millisecond)
 	}
 }
 
@@ -251,11 +251,11 @@ func (s *serviceProbe) publishedActive(client *kv.Client, vb int) string {
 	return m.ServerList[m.VBucketMap[vb][0]]
 }
 
-func (s *healingSite) addBack() {
-	ctx := s.t.Context()
-	s.eventually("the node is added back", func() error { return s.cluster.AddBack(ctx, s.victim.name, rebalance.DiscardDiverged()) })
-	s.eventually("the cluster is balanced", func() error {
-		run, err := s.cluster.Rebalance(ctx, rebalance.Request{})
+func (c *healingCluster) addBack() {
+	ctx := c.t.Context()
+	c.eventually("the node is added back", func() error { return c.cluster.AddBack(ctx, c.victim.name, rebalance.DiscardDiverged()) })
+	c.eventually("the cluster is balanced", func() error {
+		run, err := c.cluster.Rebalance(ctx, rebalance.Request{})
 		if err != nil {
 			return err
 		}
@@ -265,5 +265,5 @@ func (s *healingSite) addBack() {
 		}
 		return report.Err
 	})
-	require.NoError(s.t, s.cluster.ResetAutoFailover(ctx))
+	require.NoError(c.t, c.cluster.ResetAutoFailover(ctx))
 }

@@ -31,9 +31,9 @@ import (
 	"github.com/shearpin/shearpin/test/support/realtime"
 )
 
-// backupSite is a cluster whose bucket orders is backed up by the command, and written and compared by an unmodified SDK.
-type backupSite struct {
-	*site
+// backupCluster is a cluster whose bucket orders is backed up by the command, and written and compared by an unmodified SDK.
+type backupCluster struct {
+	*processCluster
 	sdk *gocb.Cluster
 	// written has every document that ever existed, and whether it must exist now.
 	written map[place]bool
@@ -50,28 +50,28 @@ const (
 	backupVBuckets    = 16
 )
 
-func newBackupSite(t *testing.T, nodes int) *backupSite {
-	s := &backupSite{site: newEmptySite(t), written: map[place]bool{}, timeout: killPatience}
+func newBackupCluster(t *testing.T, nodes int) *backupCluster {
+	bc := &backupCluster{processCluster: newEmptyCluster(t), written: map[place]bool{}, timeout: killTimeout}
 	for i := range nodes {
 		addr := freeAddress(t)
-		node := s.node(fmt.Sprint("n", i), addr)
-		node.addr, s.nodes = addr, append(s.nodes, node)
+		node := bc.node(fmt.Sprint("n", i), addr)
+		node.addr, bc.nodes = addr, append(bc.nodes, node)
 		node.start()
 	}
-	s.manage(user, fmt.Sprintf("buckets: [{name: orders, vbuckets: %d, replicas: 1}]\n", backupVBuckets))
-	s.idle()
-	s.reconnect()
-	return s
+	bc.manage(user, fmt.Sprintf("buckets: [{name: orders, vbuckets: %d, replicas: 1}]\n", backupVBuckets))
+	bc.idle()
+	bc.reconnect()
+	return bc
 }
 
-func (s *backupSite) reconnect() {
-	sdk, err := gocb.Connect("couchbase://"+s.nodes[0].addr, gocb.ClusterOptions{
-		Username: user, Password: password, Transcoder: verbatim{}, TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: patience, ConnectTimeout: patience},
+func (bc *backupCluster) reconnect() {
+	sdk, err := gocb.Connect("couchbase://"+bc.nodes[0].addr, gocb.ClusterOptions{
+		Username: user, Password: password, Transcoder: rawTranscoder{}, TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: testTimeout, ConnectTimeout: testTimeout},
 		CircuitBreakerConfig: gocb.CircuitBreakerConfig{Disabled: true}, AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 	})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = sdk.Close(nil) })
-	s.sdk = sdk
+	require.NoError(bc.t, err)
+	bc.t.Cleanup(func() { _ = sdk.Close(nil) })
+	bc.sdk = sdk
 }
 
 // content is everything that an application can see of a document, except for its CAS.
@@ -80,29 +80,29 @@ type content struct {
 	flags                    uint32
 }
 
-// verbatim lets the SDK store any value with any flags.
-type verbatim struct{}
+// rawTranscoder lets the SDK store any value with any flags.
+type rawTranscoder struct{}
 
-func (verbatim) Encode(value any) ([]byte, uint32, error) {
+func (rawTranscoder) Encode(value any) ([]byte, uint32, error) {
 	c, _ := value.(content)
 	return []byte(c.value), c.flags, nil
 }
 
-func (verbatim) Decode(value []byte, flags uint32, out any) error {
+func (rawTranscoder) Decode(value []byte, flags uint32, out any) error {
 	c, _ := out.(*content)
 	c.value, c.flags = string(value), flags
 	return nil
 }
 
-func (s *backupSite) collection(bucket, name string) *gocb.Collection {
+func (bc *backupCluster) collection(bucket, name string) *gocb.Collection {
 	scope, collection, _ := strings.Cut(name, ".")
-	return s.sdk.Bucket(bucket).Scope(scope).Collection(collection)
+	return bc.sdk.Bucket(bucket).Scope(scope).Collection(collection)
 }
 
-func (s *backupSite) must(args ...string) {
-	s.t.Helper()
-	_, err := s.command(args...)
-	require.NoError(s.t, err)
+func (bc *backupCluster) must(args ...string) {
+	bc.t.Helper()
+	_, err := bc.command(args...)
+	require.NoError(bc.t, err)
 }
 
 func places(collection, prefix string, from, to int) (all []place) {
@@ -112,8 +112,8 @@ func places(collection, prefix string, from, to int) (all []place) {
 	return all
 }
 
-func (s *backupSite) each(all []place, do func(int, place) error) {
-	s.t.Helper()
+func (bc *backupCluster) each(all []place, do func(int, place) error) {
+	bc.t.Helper()
 	var group errgroup.Group
 	group.SetLimit(32)
 	for i, p := range all {
@@ -124,17 +124,17 @@ func (s *backupSite) each(all []place, do func(int, place) error) {
 			return nil
 		})
 	}
-	require.NoError(s.t, group.Wait())
+	require.NoError(bc.t, group.Wait())
 }
 
 // put writes JSON of about 1 KiB that the SDK compresses to half. Some documents get an attribute, and some an expiry.
-func (s *backupSite) put(all []place) {
-	s.t.Helper()
-	seed := s.dice.Uint64()
-	s.each(all, func(i int, p place) error {
+func (bc *backupCluster) put(all []place) {
+	bc.t.Helper()
+	seed := bc.rng.Uint64()
+	bc.each(all, func(i int, p place) error {
 		noise := make([]byte, 250)
 		_, _ = rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), byte(i), byte(i >> 8)}).Read(noise)
-		c, expiry := s.collection("orders", p.collection), time.Duration(i%3/2)*time.Hour
+		c, expiry := bc.collection("orders", p.collection), time.Duration(i%3/2)*time.Hour
 		_, err := c.Upsert(p.key, content{value: fmt.Sprintf(`{"a":"%x","b":"%[1]x"}`, noise), flags: uint32(i)}, &gocb.UpsertOptions{Expiry: expiry})
 		if err == nil && i%4 == 0 {
 			_, err = c.MutateIn(p.key, []gocb.MutateInSpec{gocb.UpsertSpec("note", i, &gocb.UpsertSpecOptions{IsXattr: true})}, &gocb.MutateInOptions{Expiry: expiry})
@@ -142,25 +142,25 @@ func (s *backupSite) put(all []place) {
 		return err
 	})
 	for _, p := range all {
-		s.written[p] = true
+		bc.written[p] = true
 	}
 }
 
-func (s *backupSite) remove(all []place) {
-	s.t.Helper()
-	s.each(all, func(_ int, p place) error {
-		_, err := s.collection("orders", p.collection).Remove(p.key, nil)
+func (bc *backupCluster) remove(all []place) {
+	bc.t.Helper()
+	bc.each(all, func(_ int, p place) error {
+		_, err := bc.collection("orders", p.collection).Remove(p.key, nil)
 		return err
 	})
 	for _, p := range all {
-		s.written[p] = false
+		bc.written[p] = false
 	}
 }
 
 // read returns nil for a document that doesn't exist.
-func (s *backupSite) read(bucket string, p place) (*content, error) {
+func (bc *backupCluster) read(bucket string, p place) (*content, error) {
 	var c content
-	collection := s.collection(bucket, p.collection)
+	collection := bc.collection(bucket, p.collection)
 	got, err := collection.Get(p.key, nil)
 	if errors.Is(err, gocb.ErrDocumentNotFound) {
 		return nil, nil
@@ -183,12 +183,12 @@ func (s *backupSite) read(bucket string, p place) (*content, error) {
 }
 
 // contents reads everything that was ever written from a bucket.
-func (s *backupSite) contents(bucket string) map[place]content {
-	s.t.Helper()
+func (bc *backupCluster) contents(bucket string) map[place]content {
+	bc.t.Helper()
 	var mu sync.Mutex
 	all := map[place]content{}
-	s.each(slices.Collect(maps.Keys(s.written)), func(_ int, p place) error {
-		c, err := s.read(bucket, p)
+	bc.each(slices.Collect(maps.Keys(bc.written)), func(_ int, p place) error {
+		c, err := bc.read(bucket, p)
 		if mu.Lock(); c != nil {
 			all[p] = *c
 		}
@@ -198,13 +198,13 @@ func (s *backupSite) contents(bucket string) map[place]content {
 	return all
 }
 
-func (s *backupSite) requireSame(want, got map[place]content) {
-	s.t.Helper()
-	for p := range s.written {
+func (bc *backupCluster) requireSame(want, got map[place]content) {
+	bc.t.Helper()
+	for p := range bc.written {
 		w, wanted := want[p]
 		g, found := got[p]
-		require.Equal(s.t, wanted, found, "%q exists", p)
-		require.True(s.t, w == g, "%q: %.100v is not %.100v", p, g, w) //nolint:testifylint // a diff of 20 MiB helps nobody
+		require.Equal(bc.t, wanted, found, "%q exists", p)
+		require.True(bc.t, w == g, "%q: %.100v is not %.100v", p, g, w) //nolint:testifylint // a diff of 20 MiB helps nobody
 	}
 }
 
@@ -225,20 +225,20 @@ type backupRun struct {
 }
 
 // start runs a subcommand after some shell commands.
-func (s *backupSite) start(before string, args ...string) *backupRun {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), s.timeout)
-	s.t.Cleanup(cancel)
+func (bc *backupCluster) start(before string, args ...string) *backupRun {
+	bc.t.Helper()
+	ctx, cancel := context.WithTimeout(bc.t.Context(), bc.timeout)
+	bc.t.Cleanup(cancel)
 	args = append(args, "--json")
 	if args[0] == "create" || args[0] == "restore" {
-		args = append(args, "--node", s.nodes[0].addr, "--user", user)
+		args = append(args, "--node", bc.nodes[0].addr, "--user", user)
 	}
 	r := &backupRun{cmd: exec.CommandContext(ctx, "sh", append([]string{"-c", before + `exec ./shearpin backup "$@"`, "sh"}, args...)...)}
-	r.cmd.Dir, r.cmd.Env, r.cmd.Stdout = s.dir, append(os.Environ(), "SHEARPIN_PASSWORD="+password), &r.out
+	r.cmd.Dir, r.cmd.Env, r.cmd.Stdout = bc.dir, append(os.Environ(), "SHEARPIN_PASSWORD="+password), &r.out
 	progress, err := r.cmd.StderrPipe()
-	require.NoError(s.t, err)
+	require.NoError(bc.t, err)
 	r.progress = bufio.NewScanner(progress)
-	require.NoError(s.t, r.cmd.Start())
+	require.NoError(bc.t, r.cmd.Start())
 	return r
 }
 
@@ -265,52 +265,52 @@ func (r *backupRun) wait() (backupResult, error) {
 	return answer.Result, err
 }
 
-func (s *backupSite) backup(args ...string) backupResult {
-	s.t.Helper()
-	result, err := s.start("", args...).wait()
-	require.NoError(s.t, err)
-	s.t.Logf("%v: %+v", args, result)
+func (bc *backupCluster) backup(args ...string) backupResult {
+	bc.t.Helper()
+	result, err := bc.start("", args...).wait()
+	require.NoError(bc.t, err)
+	bc.t.Logf("%v: %+v", args, result)
 	return result
 }
 
-func (s *backupSite) create(flags ...string) backupResult {
-	s.t.Helper()
-	return s.backup(append([]string{"create", "orders", "backups"}, flags...)...)
+func (bc *backupCluster) create(flags ...string) backupResult {
+	bc.t.Helper()
+	return bc.backup(append([]string{"create", "orders", "backups"}, flags...)...)
 }
 
 // emptyBucket creates a bucket with another number of vbuckets.
-func (s *backupSite) emptyBucket() string {
-	s.copies++
-	name := fmt.Sprint("copy", s.copies)
-	s.must("buckets", "create", name, "--vbuckets", "8", "--replicas", "1")
+func (bc *backupCluster) emptyBucket() string {
+	bc.copies++
+	name := fmt.Sprint("copy", bc.copies)
+	bc.must("buckets", "create", name, "--vbuckets", "8", "--replicas", "1")
 	return name
 }
 
 // requireRestorable restores the newest backup into a new bucket, which must then be equal to orders.
-func (s *backupSite) requireRestorable() {
-	s.t.Helper()
-	want, bucket := s.contents("orders"), s.emptyBucket()
-	assert.Equal(s.t, len(want), s.backup("restore", "backups", bucket).Restored)
-	s.requireSame(want, s.contents(bucket))
-	s.must("buckets", "delete", bucket, "--yes")
+func (bc *backupCluster) requireRestorable() {
+	bc.t.Helper()
+	want, bucket := bc.contents("orders"), bc.emptyBucket()
+	assert.Equal(bc.t, len(want), bc.backup("restore", "backups", bucket).Restored)
+	bc.requireSame(want, bc.contents(bucket))
+	bc.must("buckets", "delete", bucket, "--yes")
 }
 
 func TestBackupsUnderWritesAreRestoredIntoAnotherBucket(t *testing.T) {
-	s := newBackupSite(t, 3)
-	collections := s.sdk.Bucket("orders").CollectionsV2()
+	bc := newBackupCluster(t, 3)
+	collections := bc.sdk.Bucket("orders").CollectionsV2()
 	require.NoError(t, collections.CreateScope("shop", nil))
 	for _, name := range []string{"goes", "returns", "stays"} {
 		require.NoError(t, collections.CreateCollection("shop", name, nil, nil))
-		s.put(places("shop."+name, "k", 0, 50))
+		bc.put(places("shop."+name, "k", 0, 50))
 	}
-	s.put(places(defaultCollection, "k", 0, 600))
-	s.put(places(defaultCollection, "\xff\x00\n\x80", 0, 20))
+	bc.put(places(defaultCollection, "k", 0, 600))
+	bc.put(places(defaultCollection, "\xff\x00\n\x80", 0, 20))
 	large := make([]byte, 20<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(large)
-	documents := s.collection("orders", defaultCollection)
+	documents := bc.collection("orders", defaultCollection)
 	_, err := documents.Upsert("large", content{value: string(large)}, nil)
 	require.NoError(t, err)
-	s.written[place{defaultCollection, "large"}] = true
+	bc.written[place{defaultCollection, "large"}] = true
 
 	// Each round of the writer gives all hot keys the number of the round, some of them durably.
 	const hot = 40
@@ -330,191 +330,191 @@ func TestBackupsUnderWritesAreRestoredIntoAnotherBucket(t *testing.T) {
 		return nil
 	})
 	defer func() { stop(); _ = writer.Wait() }()
-	assert.Equal(t, "full", s.create().Kind)
+	assert.Equal(t, "full", bc.create().Kind)
 
-	s.put(places(defaultCollection, "k", 300, 700))
-	s.remove(places(defaultCollection, "k", 0, 100))
+	bc.put(places(defaultCollection, "k", 300, 700))
+	bc.remove(places(defaultCollection, "k", 0, 100))
 	for _, name := range []string{"goes", "returns"} {
 		require.NoError(t, collections.DropCollection("shop", name, nil))
-		maps.DeleteFunc(s.written, func(p place, _ bool) bool { return p.collection == "shop."+name })
+		maps.DeleteFunc(bc.written, func(p place, _ bool) bool { return p.collection == "shop."+name })
 	}
 	brief := places(defaultCollection, "brief", 0, 20)
-	s.each(brief, func(_ int, p place) error {
+	bc.each(brief, func(_ int, p place) error {
 		_, err := documents.Upsert(p.key, content{}, &gocb.UpsertOptions{Expiry: 2 * time.Second})
 		return err
 	})
-	assert.Equal(t, "incremental", s.create().Kind)
+	assert.Equal(t, "incremental", bc.create().Kind)
 
-	s.put(places(defaultCollection, "k", 50, 80))
-	s.remove(places(defaultCollection, "k", 650, 700))
+	bc.put(places(defaultCollection, "k", 50, 80))
+	bc.remove(places(defaultCollection, "k", 650, 700))
 	for _, name := range []string{"returns", "comes"} {
 		require.NoError(t, collections.CreateCollection("shop", name, nil, nil))
 	}
-	s.put(places("shop.comes", "k", 0, 30))
-	s.eventually("the collection has its new id", func() error {
-		_, err := s.collection("orders", "shop.returns").Upsert("k49", content{value: "again"}, nil)
+	bc.put(places("shop.comes", "k", 0, 30))
+	bc.eventually("the collection has its new id", func() error {
+		_, err := bc.collection("orders", "shop.returns").Upsert("k49", content{value: "again"}, nil)
 		return err
 	})
 	for i, p := range places("shop.returns", "k", 0, 50) {
-		s.written[p] = i == 49
+		bc.written[p] = i == 49
 	}
-	s.eventually("the writer has written every key", func() error {
+	bc.eventually("the writer has written every key", func() error {
 		if rounds.Load() == 0 {
 			return errors.New("it has not")
 		}
 		return nil
 	})
 	acknowledged := rounds.Load()
-	last := s.create()
+	last := bc.create()
 	assert.Equal(t, backupResult{Backup: 3, Kind: "incremental", Changes: last.Changes}, last)
 	stop()
 	require.NoError(t, writer.Wait())
 	for _, p := range brief {
-		s.written[p] = false
-		s.eventually("the brief documents expire", func() error {
+		bc.written[p] = false
+		bc.eventually("the brief documents expire", func() error {
 			if _, err := documents.Get(p.key, nil); !errors.Is(err, gocb.ErrDocumentNotFound) {
 				return errors.Join(errors.New(p.key), err)
 			}
 			return nil
 		})
 	}
-	want := s.contents("orders")
-	for p, exists := range s.written {
+	want := bc.contents("orders")
+	for p, exists := range bc.written {
 		_, found := want[p]
 		require.Equal(t, exists, found, "%q exists", p)
 	}
 
-	bucket := s.emptyBucket()
-	done := s.backup("restore", "backups", bucket)
+	bucket := bc.emptyBucket()
+	done := bc.backup("restore", "backups", bucket)
 	assert.Equal(t, len(want)+hot, done.Restored)
 	assert.Equal(t, 100, done.Skipped["dropped"])
 	assert.Equal(t, 70+50+len(brief), done.Skipped["deleted"]+done.Skipped["expired"])
-	s.requireSame(want, s.contents(bucket))
+	bc.requireSame(want, bc.contents(bucket))
 	for _, p := range places(defaultCollection, "hot", 0, hot) {
-		c, err := s.read(bucket, p)
+		c, err := bc.read(bucket, p)
 		require.NoError(t, err)
 		round, _ := strconv.ParseInt(c.value, 10, 64)
 		assert.GreaterOrEqual(t, round, acknowledged, p.key)
 	}
-	again := s.backup("restore", "backups", bucket)
+	again := bc.backup("restore", "backups", bucket)
 	assert.Equal(t, []int{0, done.Restored}, []int{again.Restored, again.Skipped["exists"]})
 }
 
 // slowBackup starts a full backup, and returns when a part of it is done.
-func (s *backupSite) slowBackup() *backupRun {
-	run := s.start("", "create", "orders", "backups", "--full", "--rate", "256KiB/s")
-	run.until(s.t, "% (")
+func (bc *backupCluster) slowBackup() *backupRun {
+	run := bc.start("", "create", "orders", "backups", "--full", "--rate", "256KiB/s")
+	run.until(bc.t, "% (")
 	return run
 }
 
-func (s *backupSite) await(run *backupRun) {
-	s.t.Helper()
+func (bc *backupCluster) await(run *backupRun) {
+	bc.t.Helper()
 	_, err := run.wait()
-	require.NoError(s.t, err)
+	require.NoError(bc.t, err)
 }
 
 // onActives runs a request for each vbucket of a bucket, on its active.
-func (s *backupSite) onActives(bucket string, request func(node *kv.Client, vb uint16) error) {
-	s.t.Helper()
+func (bc *backupCluster) onActives(bucket string, request func(node *kv.Client, vb uint16) error) {
+	bc.t.Helper()
 	login := kv.Credentials{User: user, Password: password}
-	client := kvclient.New(kvclient.Options{Bucket: bucket, Seeds: []string{s.nodes[0].addr}, Credentials: login})
+	client := kvclient.New(kvclient.Options{Bucket: bucket, Seeds: []string{bc.nodes[0].addr}, Credentials: login})
 	defer client.Close()
-	m, err := client.Map(s.t.Context())
-	require.NoError(s.t, err)
+	m, err := client.Map(bc.t.Context())
+	require.NoError(bc.t, err)
 	for vb := range uint16(m.VBuckets()) {
 		addr, _ := m.Active(vb)
-		node, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: addr, Addr: addr, Credentials: login}, bucket)
-		require.NoError(s.t, err)
-		seqnos, err := node.VBucketSeqno(s.t.Context(), vb)
-		require.NoError(s.t, err)
-		require.NoError(s.t, errors.Join(node.SeqnoPersistence(s.t.Context(), vb, seqnos.High), request(node, vb), node.Close()))
+		node, err := kv.Connect(bc.t.Context(), kv.Endpoint{Node: addr, Addr: addr, Credentials: login}, bucket)
+		require.NoError(bc.t, err)
+		seqnos, err := node.VBucketSeqno(bc.t.Context(), vb)
+		require.NoError(bc.t, err)
+		require.NoError(bc.t, errors.Join(node.SeqnoPersistence(bc.t.Context(), vb, seqnos.High), request(node, vb), node.Close()))
 	}
 }
 
 func TestBackupsSurviveWhatHappensToTheCluster(t *testing.T) {
-	s := newBackupSite(t, 4)
-	s.complete(firstThree)
-	s.put(places(defaultCollection, "k", 0, 2000))
-	s.create()
+	bc := newBackupCluster(t, 4)
+	bc.complete(firstThree)
+	bc.put(places(defaultCollection, "k", 0, 2000))
+	bc.create()
 
 	t.Log("a rebalance between two backups, and during one")
-	s.complete(allFour)
-	s.put(places(defaultCollection, "k", 0, 100))
-	assert.Zero(t, s.create().RolledBack)
-	run := s.slowBackup()
-	s.complete("n0,n2,n3")
-	s.await(run)
-	s.requireRestorable()
-	s.complete(allFour)
+	bc.complete(allFour)
+	bc.put(places(defaultCollection, "k", 0, 100))
+	assert.Zero(t, bc.create().RolledBack)
+	run := bc.slowBackup()
+	bc.complete("n0,n2,n3")
+	bc.await(run)
+	bc.requireRestorable()
+	bc.complete(allFour)
 
 	t.Log("a failover that loses writes which a backup has")
-	s.must("verify", "orders")
-	s.manager.kill() // replication passes through it
+	bc.must("verify", "orders")
+	bc.manager.kill() // replication passes through it
 	unreplicated := places(defaultCollection, "new", 0, 200)
-	s.put(unreplicated)
-	s.remove(places(defaultCollection, "k", 100, 200))
-	assert.Zero(t, s.create().RolledBack)
-	s.nodes[3].kill()
-	s.manager.start()
-	s.eventually("the new manager has heard from the nodes", func() error {
-		_, err := s.command("failover", "n3", "--allow-unsafe")
+	bc.put(unreplicated)
+	bc.remove(places(defaultCollection, "k", 100, 200))
+	assert.Zero(t, bc.create().RolledBack)
+	bc.nodes[3].kill()
+	bc.manager.start()
+	bc.eventually("the new manager has heard from the nodes", func() error {
+		_, err := bc.command("failover", "n3", "--allow-unsafe")
 		if err != nil {
 			require.ErrorContains(t, err, "has answered yet")
 		}
 		return err
 	})
-	assert.Equal(t, backupVBuckets/4, s.create().RolledBack)
-	left := s.contents("orders")
+	assert.Equal(t, backupVBuckets/4, bc.create().RolledBack)
+	left := bc.contents("orders")
 	require.True(t, slices.ContainsFunc(unreplicated, func(p place) bool { return left[p] == content{} }), "writes were lost")
-	s.requireRestorable()
-	s.complete(firstThree)
+	bc.requireRestorable()
+	bc.complete(firstThree)
 
 	t.Log("a failover during a backup")
-	run = s.slowBackup()
-	s.nodes[2].kill()
-	s.must("failover", "n2")
-	s.await(run)
-	s.requireRestorable()
-	s.complete("n0,n1")
+	run = bc.slowBackup()
+	bc.nodes[2].kill()
+	bc.must("failover", "n2")
+	bc.await(run)
+	bc.requireRestorable()
+	bc.complete("n0,n1")
 
 	t.Log("a purge of tombstones between two backups, and during one")
 	purge := func(from int) {
-		s.remove(places(defaultCollection, "k", from, from+200))
-		s.put(places(defaultCollection, "k", 1000, 1200)) // an engine never purges the last change
-		s.onActives("orders", func(node *kv.Client, vb uint16) error {
+		bc.remove(places(defaultCollection, "k", from, from+200))
+		bc.put(places(defaultCollection, "k", 1000, 1200)) // an engine never purges the last change
+		bc.onActives("orders", func(node *kv.Client, vb uint16) error {
 			return node.Compact(t.Context(), vb, time.Now().Add(time.Hour))
 		})
 	}
 	purge(200)
-	if rolledBack := s.create().RolledBack; *engine != "" { // embedded nodes keep their tombstones
+	if rolledBack := bc.create().RolledBack; *engine != "" { // embedded nodes keep their tombstones
 		assert.Equal(t, backupVBuckets, rolledBack)
 	}
-	s.requireRestorable()
-	run = s.slowBackup()
+	bc.requireRestorable()
+	run = bc.slowBackup()
 	purge(400)
-	s.await(run)
-	s.create()
-	s.requireRestorable()
+	bc.await(run)
+	bc.create()
+	bc.requireRestorable()
 
 	t.Log("a flush during a backup, and between two")
-	run = s.slowBackup()
-	s.must("buckets", "flush", "orders", "--yes")
-	s.await(run)
-	s.put(places(defaultCollection, "k", 0, 300))
-	assert.NotZero(t, s.create().RolledBack)
-	s.requireRestorable()
-	s.must("buckets", "flush", "orders", "--yes")
-	s.put(places(defaultCollection, "k", 250, 600))
-	assert.Equal(t, backupVBuckets, s.create().RolledBack)
-	s.requireRestorable()
+	run = bc.slowBackup()
+	bc.must("buckets", "flush", "orders", "--yes")
+	bc.await(run)
+	bc.put(places(defaultCollection, "k", 0, 300))
+	assert.NotZero(t, bc.create().RolledBack)
+	bc.requireRestorable()
+	bc.must("buckets", "flush", "orders", "--yes")
+	bc.put(places(defaultCollection, "k", 250, 600))
+	assert.Equal(t, backupVBuckets, bc.create().RolledBack)
+	bc.requireRestorable()
 }
 
 // killRepeatedly kills a command at random moments, and then lets it finish. It returns how often it was killed before it could exit.
-func (s *backupSite) killRepeatedly(args ...string) (killed int) {
+func (bc *backupCluster) killRepeatedly(args ...string) (killed int) {
 	for range 3 * *kills {
-		run := s.start("", append(args, "--rate", "512KiB/s")...)
-		run.until(s.t, "ing") // its first task
-		realtime.Jitter(time.Duration(s.dice.Int64N(int64(1500 * time.Millisecond))))
+		run := bc.start("", append(args, "--rate", "512KiB/s")...)
+		run.until(bc.t, "ing") // its first task
+		realtime.Jitter(time.Duration(bc.rng.Int64N(int64(1500 * time.Millisecond))))
 		_ = run.cmd.Process.Kill()
 		if _, err := run.wait(); err == nil {
 			break
@@ -525,94 +525,94 @@ func (s *backupSite) killRepeatedly(args ...string) (killed int) {
 }
 
 func TestBackupsSurviveKillsAndNoticeDamage(t *testing.T) {
-	s := newBackupSite(t, 2)
-	s.put(places(defaultCollection, "k", 0, 3000))
-	run := s.slowBackup()
+	bc := newBackupCluster(t, 2)
+	bc.put(places(defaultCollection, "k", 0, 3000))
+	run := bc.slowBackup()
 	require.NoError(t, run.cmd.Process.Kill())
 	_, err := run.wait()
 	require.Error(t, err)
-	_, err = s.start("", "restore", "backups", "orders").wait()
+	_, err = bc.start("", "restore", "backups", "orders").wait()
 	require.ErrorContains(t, err, "no complete backup")
-	s.put(places(defaultCollection, "k", 2900, 3100))
-	assert.True(t, s.create().Resumed)
-	s.requireRestorable()
+	bc.put(places(defaultCollection, "k", 2900, 3100))
+	assert.True(t, bc.create().Resumed)
+	bc.requireRestorable()
 
-	s.put(places(defaultCollection, "k", 0, 3000))
-	assert.NotZero(t, s.killRepeatedly("create", "orders", "backups"))
-	s.remove(places(defaultCollection, "k", 0, 100))
-	s.create()
-	want, bucket := s.contents("orders"), s.emptyBucket()
-	assert.NotZero(t, s.killRepeatedly("restore", "backups", bucket))
-	done := s.backup("restore", "backups", bucket)
+	bc.put(places(defaultCollection, "k", 0, 3000))
+	assert.NotZero(t, bc.killRepeatedly("create", "orders", "backups"))
+	bc.remove(places(defaultCollection, "k", 0, 100))
+	bc.create()
+	want, bucket := bc.contents("orders"), bc.emptyBucket()
+	assert.NotZero(t, bc.killRepeatedly("restore", "backups", bucket))
+	done := bc.backup("restore", "backups", bucket)
 	assert.Equal(t, len(want), done.Restored+done.Skipped["exists"])
-	s.requireSame(want, s.contents(bucket))
+	bc.requireSame(want, bc.contents(bucket))
 
 	t.Log("a disk that takes no more")
-	s.put(places(defaultCollection, "k", 0, 3000))
-	_, err = s.start("ulimit -f 32;", "create", "orders", "backups").wait()
+	bc.put(places(defaultCollection, "k", 0, 3000))
+	_, err = bc.start("ulimit -f 32;", "create", "orders", "backups").wait()
 	require.ErrorContains(t, err, "file too large")
-	s.backup("check", "backups")
-	assert.Equal(t, len(want), s.backup("restore", "backups", s.emptyBucket()).Restored)
-	assert.True(t, s.create().Resumed)
+	bc.backup("check", "backups")
+	assert.Equal(t, len(want), bc.backup("restore", "backups", bc.emptyBucket()).Restored)
+	assert.True(t, bc.create().Resumed)
 
 	t.Log("damaged files")
 	path := filepath.Join("backups", "000001", "3.0.zst")
-	whole, err := os.ReadFile(s.path(path))
+	whole, err := os.ReadFile(bc.path(path))
 	require.NoError(t, err)
 	flipped := bytes.Clone(whole)
-	flipped[s.dice.IntN(len(flipped))] ^= 1 << s.dice.IntN(8)
-	bucket = s.emptyBucket()
+	flipped[bc.rng.IntN(len(flipped))] ^= 1 << bc.rng.IntN(8)
+	bucket = bc.emptyBucket()
 	for _, damaged := range [][]byte{flipped, whole[:len(whole)/2], nil} {
-		if require.NoError(t, os.Remove(s.path(path))); damaged != nil {
-			require.NoError(t, os.WriteFile(s.path(path), damaged, 0o600))
+		if require.NoError(t, os.Remove(bc.path(path))); damaged != nil {
+			require.NoError(t, os.WriteFile(bc.path(path), damaged, 0o600))
 		}
 		for _, args := range [][]string{{"check", "backups"}, {"restore", "backups", bucket}} {
-			_, err = s.start("", args...).wait()
+			_, err = bc.start("", args...).wait()
 			require.ErrorContains(t, err, path)
 		}
 	}
-	assert.Empty(t, s.contents(bucket))
-	require.NoError(t, os.WriteFile(s.path(path), whole, 0o600))
-	s.requireRestorable()
+	assert.Empty(t, bc.contents(bucket))
+	require.NoError(t, os.WriteFile(bc.path(path), whole, 0o600))
+	bc.requireRestorable()
 }
 
 // The commands are those of the runbook. The engine has to look on its disk, both for deletions and for newer documents.
 func TestDocumentsThatWereDeletedByMistakeComeBack(t *testing.T) {
 	for _, eviction := range []string{"value_only", "full_eviction"} {
 		t.Run(eviction, func(t *testing.T) {
-			s := newBackupSite(t, 2)
-			s.must("buckets", "delete", "orders", "--yes")
-			s.must("buckets", "create", "orders", "--vbuckets", "16", "--replicas", "1", "--eviction", eviction)
-			s.reconnect()
+			bc := newBackupCluster(t, 2)
+			bc.must("buckets", "delete", "orders", "--yes")
+			bc.must("buckets", "create", "orders", "--vbuckets", "16", "--replicas", "1", "--eviction", eviction)
+			bc.reconnect()
 			mistake, changed := places(defaultCollection, "doc-", 0, 1000), places(defaultCollection, "doc-", 1000, 1100)
-			s.put(slices.Concat(mistake, changed, changed, changed, places(defaultCollection, "other", 0, 10)))
-			before, err := s.collection("orders", defaultCollection).Get("doc-1", nil)
+			bc.put(slices.Concat(mistake, changed, changed, changed, places(defaultCollection, "other", 0, 10)))
+			before, err := bc.collection("orders", defaultCollection).Get("doc-1", nil)
 			require.NoError(t, err)
-			s.create()
-			s.remove(changed)
-			s.put(changed)
-			s.remove(places(defaultCollection, "other", 0, 10))
-			want := s.contents("orders")
-			s.remove(mistake)
-			s.create()
-			s.evict(changed)
+			bc.create()
+			bc.remove(changed)
+			bc.put(changed)
+			bc.remove(places(defaultCollection, "other", 0, 10))
+			want := bc.contents("orders")
+			bc.remove(mistake)
+			bc.create()
+			bc.evict(changed)
 
-			done := s.backup("restore", "backups", "orders", "--backup", "1", "--prefix", "doc-")
+			done := bc.backup("restore", "backups", "orders", "--backup", "1", "--prefix", "doc-")
 			assert.Equal(t, []int{1000, 100, 10}, []int{done.Restored, done.Skipped["exists"], done.Skipped["not_selected"]})
-			s.requireSame(want, s.contents("orders"))
-			_, err = s.collection("orders", defaultCollection).Replace("doc-1", content{}, &gocb.ReplaceOptions{Cas: before.Cas()})
+			bc.requireSame(want, bc.contents("orders"))
+			_, err = bc.collection("orders", defaultCollection).Replace("doc-1", content{}, &gocb.ReplaceOptions{Cas: before.Cas()})
 			require.ErrorIs(t, err, gocb.ErrCasMismatch)
 		})
 	}
 }
 
 // evict makes real engines drop documents from memory.
-func (s *backupSite) evict(all []place) {
+func (bc *backupCluster) evict(all []place) {
 	const evictKey = 0x93
 	evicted := 0
-	s.onActives("orders", func(node *kv.Client, vb uint16) error {
+	bc.onActives("orders", func(node *kv.Client, vb uint16) error {
 		for _, p := range all {
-			answer, err := node.Do(s.t.Context(), &mcbp.Packet{Opcode: evictKey, VBucket: vb, Key: []byte(p.key)})
+			answer, err := node.Do(bc.t.Context(), &mcbp.Packet{Opcode: evictKey, VBucket: vb, Key: []byte(p.key)})
 			if err != nil {
 				return err
 			}
@@ -623,7 +623,7 @@ func (s *backupSite) evict(all []place) {
 		return nil
 	})
 	if *engine != "" {
-		require.GreaterOrEqual(s.t, evicted, len(all))
+		require.GreaterOrEqual(bc.t, evicted, len(all))
 	}
 }
 
@@ -636,23 +636,23 @@ func TestBackupsNeedOnlyTheirRoles(t *testing.T) {
 		t.Setenv("SHEARPIN_PASSWORD", login.Password)
 		return h.try(append(append([]string{"backup"}, args...), "--node", h.endpoint(0, login).Addr, "--ca", "cluster/n0/ca.pem", "--user", login.User)...)
 	}
-	said, err := as("data_reader:orders", "create", "orders", "backups")
-	require.Error(t, err, said)
-	assert.Contains(t, said, "no access")
-	said, err = as("data_dcp_reader:orders", "create", "orders", "backups")
-	require.NoError(t, err, said)
-	said, err = as("data_dcp_reader:copy", "restore", "backups", "copy")
-	require.Error(t, err, said)
-	assert.Contains(t, said, "no access")
-	said, err = as("bucket_full_access:copy", "restore", "backups", "copy")
-	require.NoError(t, err, said)
-	assert.Contains(t, said, "restored 1 documents")
+	output, err := as("data_reader:orders", "create", "orders", "backups")
+	require.Error(t, err, output)
+	assert.Contains(t, output, "no access")
+	output, err = as("data_dcp_reader:orders", "create", "orders", "backups")
+	require.NoError(t, err, output)
+	output, err = as("data_dcp_reader:copy", "restore", "backups", "copy")
+	require.Error(t, err, output)
+	assert.Contains(t, output, "no access")
+	output, err = as("bucket_full_access:copy", "restore", "backups", "copy")
+	require.NoError(t, err, output)
+	assert.Contains(t, output, "restored 1 documents")
 
 	admin := h.user("add", "admin", "--role", "scope_admin:orders")
 	require.NoError(t, h.sdk(admin).CollectionsV2().CreateCollection("_default", "more", nil, nil))
 	h.run("backup", "create", "orders", "backups", "--config", "cluster/n0/cluster.yaml")
-	said, err = as("bucket_full_access:*", "restore", "backups", "copy")
-	require.NoError(t, err, said)
-	assert.Regexp(t, "left out the collection _default.more.*may not create", said)
+	output, err = as("bucket_full_access:*", "restore", "backups", "copy")
+	require.NoError(t, err, output)
+	assert.Regexp(t, "left out the collection _default.more.*may not create", output)
 	h.run("backup", "restore", "backups", "copy", "--config", "cluster/n0/cluster.yaml")
 }

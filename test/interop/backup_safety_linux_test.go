@@ -26,9 +26,9 @@ type diesAfterCommit struct {
 func (diesAfterCommit) BeforeDocCommitted(_ []byte, done func(error)) { done(gocbcore.ErrHard) }
 
 // abandonTransaction replaces the document from and inserts the document to, up to the commit point.
-func (s *backupSite) abandonTransaction() {
-	t := s.t
-	agent, err := s.sdk.Bucket("orders").Internal().IORouter()
+func (bc *backupCluster) abandonTransaction() {
+	t := bc.t
+	agent, err := bc.sdk.Bucket("orders").Internal().IORouter()
 	require.NoError(t, err)
 	config := &gocbcore.TransactionsConfig{ExpirationTime: 10 * time.Second, DurabilityLevel: gocbcore.TransactionDurabilityLevelMajority}
 	config.BucketAgentProvider = func(string) (*gocbcore.Agent, string, error) { return agent, "", nil }
@@ -57,18 +57,18 @@ func (s *backupSite) abandonTransaction() {
 }
 
 func TestTheSDKCompletesARestoredTransaction(t *testing.T) {
-	s := newBackupSite(t, 2)
-	_, err := s.collection("orders", defaultCollection).Upsert("from", content{value: `{"balance":10}`}, nil)
+	bc := newBackupCluster(t, 2)
+	_, err := bc.collection("orders", defaultCollection).Upsert("from", content{value: `{"balance":10}`}, nil)
 	require.NoError(t, err)
-	s.abandonTransaction()
-	s.create()
-	s.must("buckets", "delete", "orders", "--yes")
-	s.must("buckets", "create", "orders", "--vbuckets", "8", "--replicas", "1")
-	s.backup("restore", "backups", "orders")
-	s.backup("restore", "backups", "orders") // now over its own tombstone
+	bc.abandonTransaction()
+	bc.create()
+	bc.must("buckets", "delete", "orders", "--yes")
+	bc.must("buckets", "create", "orders", "--vbuckets", "8", "--replicas", "1")
+	bc.backup("restore", "backups", "orders")
+	bc.backup("restore", "backups", "orders") // now over its own tombstone
 
-	sdk, err := gocb.Connect("couchbase://"+s.nodes[0].addr, gocb.ClusterOptions{
-		Username: user, Password: password, Transcoder: verbatim{}, TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: patience},
+	sdk, err := gocb.Connect("couchbase://"+bc.nodes[0].addr, gocb.ClusterOptions{
+		Username: user, Password: password, Transcoder: rawTranscoder{}, TimeoutsConfig: gocb.TimeoutsConfig{KVTimeout: testTimeout},
 		TransactionsConfig: gocb.TransactionsConfig{CleanupConfig: gocb.TransactionsCleanupConfig{
 			CleanupWindow: 5 * time.Second, CleanupCollections: []gocb.TransactionKeyspace{{BucketName: "orders", ScopeName: "_default", CollectionName: "_default"}},
 		}},
@@ -85,7 +85,7 @@ func TestTheSDKCompletesARestoredTransaction(t *testing.T) {
 		return c.value, err
 	}
 	for _, want := range [][2]string{{"from", `{"balance":3}`}, {"to", `{"balance":7}`}} {
-		s.eventually("the SDK has committed "+want[0], func() error {
+		bc.eventually("the SDK has committed "+want[0], func() error {
 			value, err := valueOf(want[0])
 			if err == nil && value != want[1] {
 				err = errors.New("it is " + value)
@@ -97,10 +97,10 @@ func TestTheSDKCompletesARestoredTransaction(t *testing.T) {
 
 // writeToOwnCollection gives one node a collection, as a restore does, and writes documents there. The manager's store doesn't know of it, so the
 // node won't get it back after a restart.
-func (s *backupSite) writeToOwnCollection(node *process, documents int) {
+func (bc *backupCluster) writeToOwnCollection(node *process, documents int) {
 	const manifest = `{"uid":"3","scopes":[{"name":"_default","uid":"0","collections":[{"name":"_default","uid":"0"}]},
 		{"name":"shop","uid":"8","collections":[{"name":"items","uid":"9"},{"name":"own","uid":"a"}]}]}`
-	t, ctx := s.t, s.t.Context()
+	t, ctx := bc.t, bc.t.Context()
 	client, err := kv.Connect(ctx, kv.Endpoint{Addr: node.addr, Credentials: kv.Credentials{User: user, Password: password}}, "orders")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Close()) }()
@@ -120,42 +120,42 @@ func (s *backupSite) writeToOwnCollection(node *process, documents int) {
 }
 
 func TestDivergedChangesKeepTheirCollections(t *testing.T) {
-	s := newBackupSite(t, 2)
-	collections := s.sdk.Bucket("orders").CollectionsV2()
+	bc := newBackupCluster(t, 2)
+	collections := bc.sdk.Bucket("orders").CollectionsV2()
 	require.NoError(t, collections.CreateScope("shop", nil))
 	require.NoError(t, collections.CreateCollection("shop", "items", nil, nil))
-	s.put(places("shop.items", "first", 0, 40))
-	s.must("verify", "orders")
-	s.manager.kill() // replication passes through it
+	bc.put(places("shop.items", "first", 0, 40))
+	bc.must("verify", "orders")
+	bc.manager.kill() // replication passes through it
 	diverged := append(places("shop.items", "k", 0, 56), places(defaultCollection, "k", 0, 28)...)
-	s.put(diverged)
-	want := s.contents("orders")
+	bc.put(diverged)
+	want := bc.contents("orders")
 	const own = 10
-	s.writeToOwnCollection(s.nodes[1], own)
-	s.onActives("orders", func(*kv.Client, uint16) error { return nil }) // which waits for the disks
-	s.nodes[1].kill()
-	s.manager.start()
-	s.eventually("the node is failed over", func() error {
-		_, err := s.command("failover", "n1", "--allow-unsafe")
+	bc.writeToOwnCollection(bc.nodes[1], own)
+	bc.onActives("orders", func(*kv.Client, uint16) error { return nil }) // which waits for the disks
+	bc.nodes[1].kill()
+	bc.manager.start()
+	bc.eventually("the node is failed over", func() error {
+		_, err := bc.command("failover", "n1", "--allow-unsafe")
 		return err
 	})
-	lost := len(want) - len(s.contents("orders"))
+	lost := len(want) - len(bc.contents("orders"))
 	require.Greater(t, lost, 28, "some are in the named collection")
-	s.nodes[1].start()
-	s.eventually("the node is added back", func() error {
-		_, err := s.command("add-back", "n1", "--discard-diverged")
+	bc.nodes[1].start()
+	bc.eventually("the node is added back", func() error {
+		_, err := bc.command("add-back", "n1", "--discard-diverged")
 		return err
 	})
-	s.complete("n0,n1")
+	bc.complete("n0,n1")
 
 	var status struct{ Saved []struct{ Folder string } }
-	out, err := s.command("status", "--json")
+	out, err := bc.command("status", "--json")
 	require.NoError(t, errors.Join(err, json.Unmarshal(out, &status)))
 	require.Len(t, status.Saved, 1)
-	run := s.start("", "show", status.Saved[0].Folder)
+	run := bc.start("", "show", status.Saved[0].Folder)
 	_, _ = run.wait() // its output is not one JSON value
 	assert.Equal(t, lost, strings.Count(run.out.String(), `"key":"k`), "%.300s", &run.out)
 	assert.Equal(t, own, strings.Count(run.out.String(), `"collection":"shop.own"`))
-	assert.Equal(t, lost+own, s.backup("restore", status.Saved[0].Folder, "orders").Restored)
-	s.requireSame(want, s.contents("orders"))
+	assert.Equal(t, lost+own, bc.backup("restore", status.Saved[0].Folder, "orders").Restored)
+	bc.requireSame(want, bc.contents("orders"))
 }

@@ -34,12 +34,12 @@ const (
 // TestBackupSpeed logs what a backup and a restore cost at two sizes, compared with a reader that discards the same streams and a writer of plain SETs.
 // Those two run in the test's process, and like a restore, the writer waits for replicas and disks.
 func TestBackupSpeed(t *testing.T) {
-	s := newBackupSite(t, 2)
-	s.timeout = speedTimeout
+	bc := newBackupCluster(t, 2)
+	bc.timeout = speedTimeout
 	for _, documents := range []int{*backupDocuments, 10 * *backupDocuments} {
 		source, target := fmt.Sprint("source", documents), fmt.Sprint("target", documents)
 		for _, name := range []string{source, target} {
-			s.must("buckets", "create", name, "--vbuckets", fmt.Sprint(speedVBuckets), "--replicas", "1", "--quota", "2GiB")
+			bc.must("buckets", "create", name, "--vbuckets", fmt.Sprint(speedVBuckets), "--replicas", "1", "--quota", "2GiB")
 		}
 		report := func(what string, took, cpu time.Duration, more string) {
 			t.Logf("%7d documents, %-17s %6.2f s, %6.1f MB/s, CPU %5.2f s%s",
@@ -52,7 +52,7 @@ func TestBackupSpeed(t *testing.T) {
 		}
 		command := func(what string, args ...string) backupResult {
 			began := time.Now()
-			run := s.start("", args...)
+			run := bc.start("", args...)
 			peak := watchMemory(run.cmd.Process.Pid)
 			result, err := run.wait()
 			require.NoError(t, err)
@@ -60,40 +60,40 @@ func TestBackupSpeed(t *testing.T) {
 			report(what, time.Since(began), state.UserTime()+state.SystemTime(), fmt.Sprintf(", peak memory %d MiB", peak()>>10))
 			return result
 		}
-		client := kvclient.New(kvclient.Options{Bucket: source, Seeds: []string{s.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
+		client := kvclient.New(kvclient.Options{Bucket: source, Seeds: []string{bc.nodes[0].addr}, Credentials: kv.Credentials{User: user, Password: password}})
 		t.Cleanup(client.Close)
 		values := speedValues()
 		here("plain SETs", func() {
 			plainSets(t, client, documents, values)
-			s.awaitDisks(source)
+			bc.awaitDisks(source)
 		})
 		here("discarding reader", func() { require.Equal(t, documents, discardStreams(t, client, source)) })
 		require.Equal(t, documents, command("backup", "create", source, source).Changes)
 		require.Equal(t, documents, command("restore", "restore", source, target).Restored)
 		for _, name := range []string{source, target} {
-			s.must("buckets", "delete", name, "--yes")
+			bc.must("buckets", "delete", name, "--yes")
 		}
 	}
 }
 
 // awaitDisks waits until both nodes have stored all changes. Each has a copy of every vbucket.
-func (s *backupSite) awaitDisks(bucket string) {
+func (bc *backupCluster) awaitDisks(bucket string) {
 	var nodes []*kv.Client
-	for _, p := range s.nodes {
-		node, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: p.name, Addr: p.addr, Credentials: kv.Credentials{User: user, Password: password}}, bucket)
-		require.NoError(s.t, err)
+	for _, p := range bc.nodes {
+		node, err := kv.Connect(bc.t.Context(), kv.Endpoint{Node: p.name, Addr: p.addr, Credentials: kv.Credentials{User: user, Password: password}}, bucket)
+		require.NoError(bc.t, err)
 		defer node.Close()
 		nodes = append(nodes, node)
 	}
 	for vb := range uint16(speedVBuckets) {
 		high := uint64(0)
 		for _, node := range nodes {
-			seqnos, err := node.VBucketSeqno(s.t.Context(), vb)
-			require.NoError(s.t, err)
+			seqnos, err := node.VBucketSeqno(bc.t.Context(), vb)
+			require.NoError(bc.t, err)
 			high = max(high, seqnos.High)
 		}
 		for _, node := range nodes {
-			s.eventually("the writes are on disk", func() error { return node.SeqnoPersistence(s.t.Context(), vb, high) })
+			bc.eventually("the writes are on disk", func() error { return node.SeqnoPersistence(bc.t.Context(), vb, high) })
 		}
 	}
 }
@@ -124,9 +124,9 @@ func watchMemory(pid int) (peak func() int) {
 
 // speedValues are JSON strings of hexadecimal digits, which compress to about half. There are too many for the compression to see one twice.
 func speedValues() (values [][]byte) {
-	noise, dice := make([]byte, speedValue/2-1), rand.NewChaCha8([32]byte{})
+	noise, rng := make([]byte, speedValue/2-1), rand.NewChaCha8([32]byte{})
 	for range 50_021 {
-		_, _ = dice.Read(noise)
+		_, _ = rng.Read(noise)
 		values = append(values, fmt.Appendf(nil, `"%x"`, noise))
 	}
 	return values

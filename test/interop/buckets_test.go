@@ -19,7 +19,7 @@ func TestTheSDKReadsTheSettingsOfBuckets(t *testing.T) {
 	}))
 	manager := w.connectBy("couchbase", gocb.SecurityConfig{}).Buckets()
 
-	carts, err := manager.GetBucket("carts", &gocb.GetBucketOptions{Timeout: patience / 2})
+	carts, err := manager.GetBucket("carts", &gocb.GetBucketOptions{Timeout: testTimeout / 2})
 	require.NoError(t, err)
 	assert.Equal(t, gocb.BucketSettings{
 		Name: "carts", RAMQuotaMB: 200, NumReplicas: 2, NumVBuckets: 16, ReplicaIndexDisabled: true,
@@ -27,10 +27,10 @@ func TestTheSDKReadsTheSettingsOfBuckets(t *testing.T) {
 		MaxTTL: time.Hour, MaxExpiry: time.Hour, CompressionMode: gocb.CompressionModePassive, //nolint:staticcheck // the SDK still fills in MaxTTL
 	}, *carts)
 
-	_, err = manager.GetBucket("none", &gocb.GetBucketOptions{Timeout: patience / 2})
+	_, err = manager.GetBucket("none", &gocb.GetBucketOptions{Timeout: testTimeout / 2})
 	require.ErrorIs(t, err, gocb.ErrBucketNotFound)
 
-	all, err := manager.GetAllBuckets(&gocb.GetAllBucketsOptions{Timeout: patience / 2})
+	all, err := manager.GetAllBuckets(&gocb.GetAllBucketsOptions{Timeout: testTimeout / 2})
 	require.NoError(t, err)
 	assert.Len(t, all, 2)
 	assert.Equal(t, *carts, all["carts"])

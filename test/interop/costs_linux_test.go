@@ -71,7 +71,7 @@ func BenchmarkCosts(b *testing.B) {
 	} {
 		b.Run(row.name, func(b *testing.B) {
 			require.False(b, *costsProfile && *costsKeep == "", "-costs.profile needs -costs.keep")
-			current := &site{t: b, dir: b.TempDir()}
+			current := &processCluster{t: b, dir: b.TempDir()}
 			current.build()
 			var costs figures
 			for round := 1; b.Loop(); round++ {
@@ -101,7 +101,7 @@ type turn struct {
 }
 
 func takeTurn(b *testing.B, program, name string, run func(*turn) map[string]float64) map[string]float64 {
-	t := &turn{hosts: &hosts{site: &site{t: b, dir: b.TempDir()}}}
+	t := &turn{hosts: &hosts{processCluster: &processCluster{t: b, dir: b.TempDir()}}}
 	program, err := filepath.Abs(program)
 	require.NoError(b, err)
 	require.NoError(b, os.Symlink(program, t.path("shearpin")))
@@ -132,7 +132,7 @@ func (t *turn) startCluster(vbuckets int, edits ...string) {
 	if *etcd != "" {
 		managers = 3
 	}
-	t.hosts = initHosts(t.site, *costsNodes, managers, append(edits, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets))...)
+	t.hosts = initHosts(t.processCluster, *costsNodes, managers, append(edits, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets))...)
 	if t.prepare != nil {
 		t.prepare()
 	}
@@ -287,7 +287,7 @@ func (t *turn) movesUnderLoad() map[string]float64 {
 	sdk := t.connectSDK(t.user("add", "load", "--role", "bucket_full_access:*"))
 	defer func() { assert.NoError(t.t, sdk.Close(nil)) }()
 	bucket := sdk.Bucket("orders")
-	require.NoError(t.t, bucket.WaitUntilReady(killPatience, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(t.t, bucket.WaitUntilReady(killTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 	var (
 		requests sync.WaitGroup
 		mu       sync.Mutex
@@ -333,7 +333,7 @@ func (t *turn) failover(buckets int) map[string]float64 {
 		engine.addr = t.admin(i).Addr
 	}
 	last := len(t.engines) - 1
-	probe, maps := serviceProbe{site: t.site, victim: t.engines[last], connections: map[[2]string]*kv.Client{}}, map[string]vbmap.Map{}
+	probe, maps := serviceProbe{processCluster: t.processCluster, victim: t.engines[last], connections: map[[2]string]*kv.Client{}}, map[string]vbmap.Map{}
 	for _, name := range names {
 		var err error
 		maps[name], err = t.api.Map(ctx, name)
@@ -361,7 +361,7 @@ func (t *turn) failover(buckets int) map[string]float64 {
 	})
 	phase("rebuilt", func() {
 		for _, name := range names {
-			t.awaitRebuild(name, probe.victim.name, began.Add(time.Duration(buckets)*killPatience))
+			t.awaitRebuild(name, probe.victim.name, began.Add(time.Duration(buckets)*killTimeout))
 		}
 	})
 	return costs

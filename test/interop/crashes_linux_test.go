@@ -22,37 +22,37 @@ var (
 
 // An engine is killed with a lagging disk, and restarts. No operator intervenes.
 func TestAnApplicationLosesNothingInSingleCrashes(t *testing.T) {
-	underApplication(t, *kills, func(c *crashing, _, node int) { c.crashAndRestart(node) })
+	underApplication(t, *kills, func(c *crashCluster, _, node int) { c.crashAndRestart(node) })
 }
 
 func TestAnApplicationLosesNothingInFailoversAndRebalances(t *testing.T) {
-	faults := []func(*crashing, int){(*crashing).crashAndFailOver, (*crashing).crashInRebalance, (*crashing).failOverAlive}
-	underApplication(t, max(*kills, len(faults)), func(c *crashing, round, node int) { faults[round%len(faults)](c, node) })
+	faults := []func(*crashCluster, int){(*crashCluster).crashAndFailOver, (*crashCluster).crashInRebalance, (*crashCluster).failOverAlive}
+	underApplication(t, max(*kills, len(faults)), func(c *crashCluster, round, node int) { faults[round%len(faults)](c, node) })
 }
 
-// crashing is a cluster of three machines from init, and an application with a login of its own.
-type crashing struct {
+// crashCluster is a cluster of three machines from init, and an application with a login of its own.
+type crashCluster struct {
 	*hosts
 	app *application
 }
 
-func startCrashing(t *testing.T) *crashing {
-	h := initHosts(newEmptySite(t), 3, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", *appVBuckets), "replicas: 1", fmt.Sprint("replicas: ", *appReplicas))
+func startCrashing(t *testing.T) *crashCluster {
+	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", *appVBuckets), "replicas: 1", fmt.Sprint("replicas: ", *appReplicas))
 	h.start()
 	h.must("auto-failover", "off")
 	login := h.user("add", "shop", "--role", "data_reader:"+bucketName, "--role", "data_writer:"+bucketName)
 	h.sdkOptions = "?server_wait_backoff=100" // with the default of 5 s, the SDK would rarely meet an engine before its admission
-	c := &crashing{hosts: h}
+	c := &crashCluster{hosts: h}
 	c.app = h.startApplication(h.sdk(login).DefaultCollection(), h.sdk(c.ownLogin()).DefaultCollection(), max(256, 2**appVBuckets))
 	return c
 }
 
 // underApplication injects one fault in each round, and waits until the cluster has recovered.
-func underApplication(t *testing.T, rounds int, fault func(c *crashing, round, node int)) {
+func underApplication(t *testing.T, rounds int, fault func(c *crashCluster, round, node int)) {
 	c := startCrashing(t)
 	defer c.app.judge() // also after a conflict
 	for round := range rounds {
-		began, node := time.Now(), c.dice.IntN(len(c.engines))
+		began, node := time.Now(), c.rng.IntN(len(c.engines))
 		fault(c, round, node)
 		c.awaitRecovery()
 		t.Logf("round %d, n%d: %v", round+1, node, time.Since(began).Round(100*time.Millisecond))
@@ -61,20 +61,20 @@ func underApplication(t *testing.T, rounds int, fault func(c *crashing, round, n
 }
 
 // finish stops the application, and reads every order, so that the history shows a write that was lost at the end.
-func (c *crashing) finish() {
+func (c *crashCluster) finish() {
 	c.app.stop()
 	c.app.readAll()
 	c.awaitRecovery()
 }
 
-func (c *crashing) ownLogin() kv.Credentials {
+func (c *crashCluster) ownLogin() kv.Credentials {
 	return kv.Credentials{User: user, Password: strings.TrimSpace(c.read("cluster/n0/password"))}
 }
 
 // lag stops a node's disk, and lets the application write. The returned function kills the engine. An embedded node can't be told to stop its
 // disk, so its files are put back as they were.
-func (c *crashing) lag(node int) (kill func()) {
-	n := &exposed{process: c.engines[node], engine: c.local[node]}
+func (c *crashCluster) lag(node int) (kill func()) {
+	n := &exposedNode{process: c.engines[node], engine: c.local[node]}
 	defer c.app.more(max(100, *appVBuckets/2))
 	if *engine != "" {
 		stopPersistence(c.t, c.endpoint(node, c.ownLogin()))
@@ -82,7 +82,7 @@ func (c *crashing) lag(node int) (kill func()) {
 	}
 	data := c.path("cluster/" + n.name + "/engine/data")
 	n.signal("STOP")
-	c.eventually(n.name+" is stopped", n.stopped)
+	c.eventually(n.name+" is stopped", n.checkStopped)
 	require.NoError(c.t, os.CopyFS(data+".old", os.DirFS(data)))
 	n.signal("CONT")
 	return func() {
@@ -92,14 +92,14 @@ func (c *crashing) lag(node int) (kill func()) {
 	}
 }
 
-func (c *crashing) crash(node int) { c.lag(node)() }
+func (c *crashCluster) crash(node int) { c.lag(node)() }
 
-func (c *crashing) crashAndRestart(node int) {
+func (c *crashCluster) crashAndRestart(node int) {
 	c.crash(node)
 	c.engines[node].start()
 }
 
-func (c *crashing) crashAndFailOver(node int) {
+func (c *crashCluster) crashAndFailOver(node int) {
 	c.crash(node)
 	c.must("failover", c.engines[node].name)
 	c.app.more(20)
@@ -107,13 +107,13 @@ func (c *crashing) crashAndFailOver(node int) {
 	c.addBack(node)
 }
 
-func (c *crashing) failOverAlive(node int) {
+func (c *crashCluster) failOverAlive(node int) {
 	c.must("failover", c.engines[node].name)
 	c.app.more(20)
 	c.addBack(node)
 }
 
-func (c *crashing) addBack(node int) {
+func (c *crashCluster) addBack(node int) {
 	c.must("wait", "--idle")
 	c.eventually("the node is added back", func() error { // its engine may not listen yet
 		_, err := c.command("add-back", c.engines[node].name, "--discard-diverged")
@@ -123,7 +123,7 @@ func (c *crashing) addBack(node int) {
 }
 
 // crashInRebalance kills a node while it takes over vbuckets from the next one. The moves wait for its disk.
-func (c *crashing) crashInRebalance(node int) {
+func (c *crashCluster) crashInRebalance(node int) {
 	kill := c.lag(node)
 	c.moveTo(c.engines[node].name + "," + c.engines[(node+2)%len(c.engines)].name)
 	c.app.more(20)
@@ -136,7 +136,7 @@ func (c *crashing) crashInRebalance(node int) {
 
 // awaitRecovery waits until the cluster is healthy, except that nodes which are killed again and again rightly count as flapping. It fails
 // if a vbucket needs a decision, or if anything may be lost.
-func (c *crashing) awaitRecovery() {
+func (c *crashCluster) awaitRecovery() {
 	c.eventually("the cluster is healthy", func() error {
 		_, err := c.command("wait", "--healthy", "--timeout", "2s")
 		out, _ := c.command("status", "--json") // it has an exit status of 1 while there are problems

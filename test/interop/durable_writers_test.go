@@ -35,24 +35,24 @@ var levels = []gocb.DurabilityLevel{
 }
 
 // startDurableWriters starts four clients that write through the SDK, with all levels unless some are given.
-func (s *site) startDurableWriters(with ...gocb.DurabilityLevel) *durableWork {
-	s.t.Helper()
+func (pc *processCluster) startDurableWriters(with ...gocb.DurabilityLevel) *durableWork {
+	pc.t.Helper()
 	const late = 5 * time.Second
-	return s.writeDurably(s.connect(gocb.TimeoutsConfig{KVTimeout: late, KVDurableTimeout: late, ConnectTimeout: patience}), with...)
+	return pc.writeDurably(pc.connect(gocb.TimeoutsConfig{KVTimeout: late, KVDurableTimeout: late, ConnectTimeout: testTimeout}), with...)
 }
 
 // writeDurably is startDurableWriters on an open bucket.
-func (s *site) writeDurably(bucket *gocb.Bucket, with ...gocb.DurabilityLevel) *durableWork {
+func (pc *processCluster) writeDurably(bucket *gocb.Bucket, with ...gocb.DurabilityLevel) *durableWork {
 	if len(with) == 0 {
 		with = levels
 	}
-	s.works++
+	pc.works++
 	w := &durableWork{
-		prefix:     fmt.Sprintf("durable%d", s.works),
+		prefix:     fmt.Sprintf("durable%d", pc.works),
 		collection: bucket.DefaultCollection(), levels: with, stop: make(chan struct{}), acked: map[string]int{}, tried: map[string]int{},
 	}
-	over := s.t.Context().Done() // a test that has failed does not call end
-	s.t.Cleanup(w.all.Wait)
+	over := pc.t.Context().Done() // a test that has failed does not call end
+	pc.t.Cleanup(w.all.Wait)
 	for writer := range 4 {
 		w.all.Go(func() { w.write(writer, over) })
 	}
@@ -60,10 +60,10 @@ func (s *site) writeDurably(bucket *gocb.Bucket, with ...gocb.DurabilityLevel) *
 }
 
 // connect returns the bucket as applications use it.
-func (s *site) connect(timeouts gocb.TimeoutsConfig) *gocb.Bucket {
-	s.t.Helper()
+func (pc *processCluster) connect(timeouts gocb.TimeoutsConfig) *gocb.Bucket {
+	pc.t.Helper()
 	var seeds []string
-	for _, n := range s.nodes[:3] {
+	for _, n := range pc.nodes[:3] {
 		seeds = append(seeds, n.addr)
 	}
 	cluster, err := gocb.Connect("couchbase://"+strings.Join(seeds, ","), gocb.ClusterOptions{
@@ -71,11 +71,11 @@ func (s *site) connect(timeouts gocb.TimeoutsConfig) *gocb.Bucket {
 		CircuitBreakerConfig: gocb.CircuitBreakerConfig{Disabled: true}, // a node that was down is asked again at once
 		AppTelemetryConfig:   gocb.AppTelemetryConfig{Disabled: true},
 	})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = cluster.Close(nil) })
+	require.NoError(pc.t, err)
+	pc.t.Cleanup(func() { _ = cluster.Close(nil) })
 	bucket := cluster.Bucket(bucketName)
-	require.NoError(s.t, bucket.WaitUntilReady(patience, &gocb.WaitUntilReadyOptions{
-		Context: s.t.Context(), ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue},
+	require.NoError(pc.t, bucket.WaitUntilReady(testTimeout, &gocb.WaitUntilReadyOptions{
+		Context: pc.t.Context(), ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue},
 	}))
 	return bucket
 }
@@ -124,11 +124,11 @@ func (w *durableWork) end() int64 {
 }
 
 // requireDurable reads everything back: each value must be the last acknowledged one, or one that was tried later.
-func (s *site) requireDurable(w *durableWork) {
-	s.t.Helper()
+func (pc *processCluster) requireDurable(w *durableWork) {
+	pc.t.Helper()
 	for key, tried := range w.tried {
 		value := 0
-		s.eventually("reading "+key, func() error {
+		pc.eventually("reading "+key, func() error {
 			r, err := w.collection.Get(key, nil)
 			if errors.Is(err, gocb.ErrDocumentNotFound) {
 				return nil
@@ -144,7 +144,7 @@ func (s *site) requireDurable(w *durableWork) {
 			value = int(n)
 			return err
 		})
-		assert.GreaterOrEqual(s.t, value, w.acked[key], "%s: a durable write is lost", key)
-		assert.LessOrEqual(s.t, value, tried, key)
+		assert.GreaterOrEqual(pc.t, value, w.acked[key], "%s: a durable write is lost", key)
+		assert.LessOrEqual(pc.t, value, tried, key)
 	}
 }

@@ -41,11 +41,11 @@ func (h *hosts) embeddedConfig() rebalance.Config {
 }
 
 func TestAnEmbeddedManagerUsesTheCommandsAgentsAndEngines(t *testing.T) {
-	h := initHosts(newEmptySite(t), 3, 1)
+	h := initHosts(newEmptyCluster(t), 3, 1)
 	for _, p := range h.nodes {
 		p.start()
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), killPatience)
+	ctx, cancel := context.WithTimeout(t.Context(), killTimeout)
 	defer cancel()
 	config := h.embeddedConfig()
 	open := func() *rebalance.Cluster {
@@ -64,7 +64,7 @@ func TestAnEmbeddedManagerUsesTheCommandsAgentsAndEngines(t *testing.T) {
 		_, err := documents.Upsert(key, 1, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelMajority})
 		require.NoError(t, err)
 	}
-	require.NoError(t, h.persisted(2))
+	require.NoError(t, h.awaitPersisted(2))
 
 	require.NoError(t, manager.Close(ctx))
 	h.engines[2].kill()

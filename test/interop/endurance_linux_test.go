@@ -34,13 +34,13 @@ var margins = map[string]struct{ share, fixed float64 }{
 // hide their leaks.
 func TestResourcesLevelOff(t *testing.T) {
 	needs.That(t, *endure > 0, "-endure")
-	faults := []func(*crashing, int){(*crashing).crashAndRestart, (*crashing).crashAndFailOver, (*crashing).crashInRebalance, (*crashing).failOverAlive}
+	faults := []func(*crashCluster, int){(*crashCluster).crashAndRestart, (*crashCluster).crashAndFailOver, (*crashCluster).crashInRebalance, (*crashCluster).failOverAlive}
 	c := startCrashing(t)
 	defer c.app.judge()
 	var usage figures
 	round := 0
 	for began := time.Now(); time.Since(began) < *endure; round++ {
-		node := c.dice.IntN(len(c.engines))
+		node := c.rng.IntN(len(c.engines))
 		faults[round%len(faults)](c, node)
 		c.awaitRecovery()
 		c.complete(c.engines[node].name + "," + c.engines[(node+1)%len(c.engines)].name)
@@ -70,7 +70,7 @@ func TestResourcesLevelOff(t *testing.T) {
 }
 
 // usage returns the current resource usage. The names are an owner, a slash, and a key of [margins]. Agents are added up, and so are engines.
-func (c *crashing) usage() map[string]float64 {
+func (c *crashCluster) usage() map[string]float64 {
 	usage := map[string]float64{}
 	c.addMetrics(usage, "manager", hostAddress(0)+":"+c.control)
 	c.addFiles(usage, "backups", "backups")
@@ -84,12 +84,12 @@ func (c *crashing) usage() map[string]float64 {
 	return usage
 }
 
-func (c *crashing) addMetrics(usage map[string]float64, owner, addr string) {
+func (c *crashCluster) addMetrics(usage map[string]float64, owner, addr string) {
 	request, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://"+addr+"/metrics", nil)
 	require.NoError(c.t, err)
 	request.Header.Set("Authorization", "Bearer "+strings.TrimSpace(c.read("cluster/n0/read.token")))
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: c.trusted, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}
-	response, err := (&http.Client{Transport: transport, Timeout: killPatience}).Do(request)
+	response, err := (&http.Client{Transport: transport, Timeout: killTimeout}).Do(request)
 	require.NoError(c.t, err)
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
@@ -107,7 +107,7 @@ func (c *crashing) addMetrics(usage map[string]float64, owner, addr string) {
 }
 
 // addFiles counts the files below a folder, except for those in some subfolders.
-func (c *crashing) addFiles(usage map[string]float64, owner, dir string, except ...string) {
+func (c *crashCluster) addFiles(usage map[string]float64, owner, dir string, except ...string) {
 	require.NoError(c.t, filepath.Walk(c.path(dir), func(_ string, info fs.FileInfo, err error) error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist): // a compaction has just replaced it

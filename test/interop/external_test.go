@@ -32,17 +32,17 @@ func TestClientsOutsideUseTheExternalAddresses(t *testing.T) {
 	}
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		for _, name := range []string{"n0", "n1", "n2"} {
-			published := w.published(c, name)
+			published := w.publishedMap(c, name)
 			for _, other := range []string{"n0", "n1", "n2"} {
 				assert.Contains(c, published, strings.TrimPrefix(external[other], "127.0.0.1:"))
 			}
 		}
-	}, patience, 10*time.Millisecond)
+	}, testTimeout, 10*time.Millisecond)
 
 	w.outside = []string{external["n0"], external["n1"], external["n2"]}
 	outside := w.coreAgent()
 	assert.Equal(t, []string{"http://" + forwarded.addr}, outside.agent.MgmtEps())
-	require.NoError(t, w.connectBy("couchbase", gocb.SecurityConfig{}).WaitUntilReady(patience/2, nil))
+	require.NoError(t, w.connectBy("couchbase", gocb.SecurityConfig{}).WaitUntilReady(testTimeout/2, nil))
 	written := w.writeThroughRebalances(outside)
 	w.requireWritten(w.sdk(), written)
 	w.requireWritten(inside, written)
@@ -52,14 +52,14 @@ func TestClientsOutsideUseTheExternalAddresses(t *testing.T) {
 		require.Eventually(t, func() bool {
 			endpoints := strings.ReplaceAll(strings.Join(c.agent.MemdEps(), " "), "couchbase://", "")
 			return slices.Equal(slices.Sorted(slices.Values(addrs)), slices.Sorted(strings.FieldsSeq(endpoints)))
-		}, patience, 10*time.Millisecond, "not %v", addrs)
+		}, testTimeout, 10*time.Millisecond, "not %v", addrs)
 	}
 	uses(outside, external["n1"], external["n2"], external["n3"])
 	uses(inside, w.nodes["n1"].Addr(), w.nodes["n2"].Addr(), w.nodes["n3"].Addr())
 }
 
-// published returns the map that a node gives to clients.
-func (w *world) published(t require.TestingT, node string) string {
+// publishedMap returns the map that a node gives to clients.
+func (w *world) publishedMap(t require.TestingT, node string) string {
 	client, err := kv.Connect(w.ctx, kv.Endpoint{Addr: w.nodes[node].Addr(), Credentials: kv.Credentials{User: user, Password: password}}, bucketName)
 	require.NoError(t, err)
 	defer client.Close()

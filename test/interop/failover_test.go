@@ -25,7 +25,7 @@ func (w *world) failover(k *tracker, c client) {
 		}
 	}
 	round("replicated")
-	before := w.replicated()
+	before := w.awaitReplicated()
 	w.leave()
 	w.chains = before
 
@@ -54,8 +54,8 @@ func (w *world) failover(k *tracker, c client) {
 	}
 }
 
-// replicated waits until the replicas have everything, and returns the map.
-func (w *world) replicated() vbmap.Map {
+// awaitReplicated waits until the replicas have everything, and returns the map.
+func (w *world) awaitReplicated() vbmap.Map {
 	w.t.Helper()
 	chains, err := w.cluster.Map(w.ctx, bucketName)
 	require.NoError(w.t, err)

@@ -24,10 +24,10 @@ import (
 var onDiskOfTheActive = []gocb.DurabilityLevel{gocb.DurabilityLevelMajorityAndPersistOnMaster, gocb.DurabilityLevelPersistToMajority}
 
 // moreWrites waits for that many more acknowledged durable writes.
-func (s *site) moreWrites(w *durableWork, count int64) {
-	s.t.Helper()
+func (pc *processCluster) moreWrites(w *durableWork, count int64) {
+	pc.t.Helper()
 	want := w.acks.Load() + count
-	s.eventually("clients write", func() error {
+	pc.eventually("clients write", func() error {
 		if n := w.acks.Load(); n < want {
 			return fmt.Errorf("%d of %d writes", n, want)
 		}
@@ -35,12 +35,12 @@ func (s *site) moreWrites(w *durableWork, count int64) {
 	})
 }
 
-func (s *site) chains() vbmap.Map {
-	s.t.Helper()
-	out, err := s.command("buckets", "map", bucketName, "--json")
-	require.NoError(s.t, err)
+func (pc *processCluster) chains() vbmap.Map {
+	pc.t.Helper()
+	out, err := pc.command("buckets", "map", bucketName, "--json")
+	require.NoError(pc.t, err)
 	var chains vbmap.Map
-	require.NoError(s.t, json.Unmarshal(out, &chains))
+	require.NoError(pc.t, json.Unmarshal(out, &chains))
 	return chains
 }
 
@@ -52,99 +52,99 @@ func (p *process) endpoint() kv.Endpoint {
 // Nodes that are killed and restarted at once, one by one and then all together, serve again without help, and the next
 // rebalance works.
 func TestNodesRestartAtOnce(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	work := s.startDurableWriters()
+	pc := newProcessCluster(t)
+	pc.idle()
+	work := pc.startDurableWriters()
 	for round := range *kills {
-		n := s.nodes[round%len(s.nodes)]
-		s.moreWrites(work, 50)
+		n := pc.nodes[round%len(pc.nodes)]
+		pc.moreWrites(work, 50)
 		started := time.Now()
 		n.kill()
 		n.start()
-		s.idle()
+		pc.idle()
 		t.Logf("%s served again after %v", n.name, time.Since(started).Round(time.Millisecond))
 	}
 	acked := work.end()
-	s.requireDurable(work)
+	pc.requireDurable(work)
 	t.Logf("%d restarts of one node, %d durable writes acknowledged, all there", *kills, acked)
 
-	work = s.startDurableWriters(onDiskOfTheActive...)
+	work = pc.startDurableWriters(onDiskOfTheActive...)
 	for range *kills {
-		s.moreWrites(work, 50)
+		pc.moreWrites(work, 50)
 		started := time.Now()
-		for _, n := range s.nodes {
+		for _, n := range pc.nodes {
 			n.kill()
 		}
 		var all sync.WaitGroup
-		for _, n := range s.nodes {
+		for _, n := range pc.nodes {
 			all.Go(n.start)
 		}
 		all.Wait()
-		s.idle()
+		pc.idle()
 		t.Logf("all nodes served again after %v", time.Since(started).Round(time.Millisecond))
 	}
 	acked = work.end()
-	s.requireDurable(work)
+	pc.requireDurable(work)
 	t.Logf("%d restarts of all nodes, %d durable writes acknowledged, all there", *kills, acked)
-	s.complete(firstThree)
-	s.complete(allFour)
+	pc.complete(firstThree)
+	pc.complete(allFour)
 }
 
 // A node whose disk was reset to an older state must not take its vbuckets back in that state.
 func TestANodeHasOlderFiles(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	work := s.startDurableWriters()
+	pc := newProcessCluster(t)
+	pc.idle()
+	work := pc.startDurableWriters()
 	for round := range *kills {
-		n := s.nodes[round%len(s.nodes)]
-		s.moreWrites(work, 100)
+		n := pc.nodes[round%len(pc.nodes)]
+		pc.moreWrites(work, 100)
 		n.kill()
-		older := s.path(fmt.Sprintf("older-%d", round))
-		require.NoError(t, os.CopyFS(older, os.DirFS(s.path(n.name))))
+		older := pc.path(fmt.Sprintf("older-%d", round))
+		require.NoError(t, os.CopyFS(older, os.DirFS(pc.path(n.name))))
 		n.start()
-		s.idle()
-		s.moreWrites(work, 200)
+		pc.idle()
+		pc.moreWrites(work, 200)
 		n.kill()
-		require.NoError(t, os.RemoveAll(s.path(n.name)))
-		require.NoError(t, os.Rename(older, s.path(n.name)))
+		require.NoError(t, os.RemoveAll(pc.path(n.name)))
+		require.NoError(t, os.Rename(older, pc.path(n.name)))
 		n.start()
-		s.idle()
+		pc.idle()
 	}
 	acked := work.end()
-	s.requireDurable(work)
+	pc.requireDurable(work)
 	t.Logf("%d nodes with older files, %d durable writes acknowledged, all there", *kills, acked)
-	s.complete(firstThree)
-	s.complete(allFour)
+	pc.complete(firstThree)
+	pc.complete(allFour)
 }
 
-// Clients that have not heard of a failover keep writing to a node when it comes back. It accepts nothing that is lost
+// Clients that have not learned of a failover keep writing to a node when it comes back. It accepts nothing that is lost
 // later, and can be added back as it is.
 func TestAFailedOverNodeGetsClientsWithStaleMaps(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	s.complete(firstThree)
-	work := s.startDurableWriters()
-	s.moreWrites(work, 100)
-	n := s.nodes[1]
+	pc := newProcessCluster(t)
+	pc.idle()
+	pc.complete(firstThree)
+	work := pc.startDurableWriters()
+	pc.moreWrites(work, 100)
+	n := pc.nodes[1]
 	n.kill()
-	_, err := s.command("failover", n.name)
+	_, err := pc.command("failover", n.name)
 	require.NoError(t, err)
-	s.moreWrites(work, 100)
+	pc.moreWrites(work, 100)
 
 	stale := startStaleClient(n.endpoint())
 	n.start()
-	s.idle()
-	_, err = s.command("add-back", n.name)
+	pc.idle()
+	_, err = pc.command("add-back", n.name)
 	require.NoError(t, err)
-	s.idle()
-	s.complete(firstThree)
-	s.moreWrites(work, 100)
+	pc.idle()
+	pc.complete(firstThree)
+	pc.moreWrites(work, 100)
 	written, refused := stale.end()
 	acked := work.end()
-	s.requireDurable(work)
+	pc.requireDurable(work)
 	for key, value := range written {
 		var content int
-		s.eventually("reading "+key, func() error {
+		pc.eventually("reading "+key, func() error {
 			r, err := work.collection.Get(key, nil)
 			if err != nil {
 				return err
@@ -157,7 +157,7 @@ func TestAFailedOverNodeGetsClientsWithStaleMaps(t *testing.T) {
 	assert.NotZero(t, refused)
 }
 
-// staleClient writes to one node whatever the map says, to all vbuckets in turn.
+// staleClient writes to one node regardless of the map, to all vbuckets in turn.
 type staleClient struct {
 	stop    chan struct{}
 	all     sync.WaitGroup
@@ -204,70 +204,70 @@ func (c *staleClient) end() (written map[string]int, refused int) {
 // higher, but it does not have everything that the first one has. The failover must be forced, because the manager dies with the active and there
 // are no agents: nothing shows that the complete replica kept up until then.
 func TestAHalfReceivedCopyIsNotPromoted(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	s.complete(firstThree)
-	work := s.startDurableWriters()
-	s.moreWrites(work, 300)
+	pc := newProcessCluster(t)
+	pc.idle()
+	pc.complete(firstThree)
+	work := pc.startDurableWriters()
+	pc.moreWrites(work, 300)
 	acked := work.end()
-	chains := s.chains()
-	_, err := s.command("verify", bucketName) // a write may have been confirmed only by the replica that is about to be replaced
+	chains := pc.chains()
+	_, err := pc.command("verify", bucketName) // a write may have been confirmed only by the replica that is about to be replaced
 	require.NoError(t, err)
-	s.manager.kill()
-	s.nodes[0].kill()
+	pc.manager.kill()
+	pc.nodes[0].kill()
 	half := 0
 	for vb, chain := range chains {
-		if chain.Active() == s.nodes[0].name {
-			i := slices.IndexFunc(s.nodes, func(n *process) bool { return n.name == chain.Replicas()[0] })
-			s.receiveHalf(s.nodes[i], uint16(vb))
+		if chain.Active() == pc.nodes[0].name {
+			i := slices.IndexFunc(pc.nodes, func(n *process) bool { return n.name == chain.Replicas()[0] })
+			pc.receiveHalf(pc.nodes[i], uint16(vb))
 			half++
 		}
 	}
-	s.manager.start()
-	_, err = s.command("failover", s.nodes[0].name)
+	pc.manager.start()
+	_, err = pc.command("failover", pc.nodes[0].name)
 	require.ErrorContains(t, err, "would lose data")
-	_, err = s.command("failover", s.nodes[0].name, "--allow-unsafe")
+	_, err = pc.command("failover", pc.nodes[0].name, "--allow-unsafe")
 	require.NoError(t, err)
-	s.requireDurable(work)
+	pc.requireDurable(work)
 	t.Logf("%d half-received copies, %d durable writes acknowledged, all there", half, acked)
 	assert.NotZero(t, half)
-	s.complete("n1,n2")
+	pc.complete("n1,n2")
 }
 
 // receiveHalf leaves a node's replica inside its first snapshot, at a seqno that no other copy has reached.
-func (s *site) receiveHalf(n *process, vb uint16) {
-	s.t.Helper()
-	client, err := kv.Connect(s.t.Context(), n.endpoint(), bucketName)
-	require.NoError(s.t, err)
-	defer func() { require.NoError(s.t, client.Close()) }()
-	require.NoError(s.t, client.SetVBucket(s.t.Context(), vb, mcbp.VBucketDead, nil))
-	require.NoError(s.t, client.DeleteVBucket(s.t.Context(), vb))
-	require.NoError(s.t, client.SetVBucket(s.t.Context(), vb, mcbp.VBucketReplica, nil))
-	conn, err := kv.OpenDCP(s.t.Context(), n.endpoint(), kv.DCPOpen{
+func (pc *processCluster) receiveHalf(n *process, vb uint16) {
+	pc.t.Helper()
+	client, err := kv.Connect(pc.t.Context(), n.endpoint(), bucketName)
+	require.NoError(pc.t, err)
+	defer func() { require.NoError(pc.t, client.Close()) }()
+	require.NoError(pc.t, client.SetVBucket(pc.t.Context(), vb, mcbp.VBucketDead, nil))
+	require.NoError(pc.t, client.DeleteVBucket(pc.t.Context(), vb))
+	require.NoError(pc.t, client.SetVBucket(pc.t.Context(), vb, mcbp.VBucketReplica, nil))
+	conn, err := kv.OpenDCP(pc.t.Context(), n.endpoint(), kv.DCPOpen{
 		Bucket: bucketName, Name: fmt.Sprintf("half-%d", vb), Role: kv.Consumer, ConsumerName: n.name,
 	})
-	require.NoError(s.t, err)
-	r := &rawConn{Conn: conn, t: s.t}
-	defer func() { require.NoError(s.t, r.Close()) }()
-	require.NoError(s.t, r.SetDeadline(time.Now().Add(killPatience)))
+	require.NoError(pc.t, err)
+	r := &rawConn{Conn: conn, t: pc.t}
+	defer func() { require.NoError(pc.t, r.Close()) }()
+	require.NoError(pc.t, r.SetDeadline(time.Now().Add(killTimeout)))
 	_, err = r.Write(mcbp.AddStream{VBucket: vb, Opaque: mcbp.Opaque{0xff, 0, 1, 0xff}}.Append(nil))
-	require.NoError(s.t, err)
+	require.NoError(pc.t, err)
 	for {
 		f := r.next()
 		switch {
 		case f.IsResponse() && f.Opcode() == mcbp.OpDCPAddStream:
-			require.Equal(s.t, mcbp.StatusSuccess, f.Status())
-			s.arrived(client, vb)
+			require.Equal(pc.t, mcbp.StatusSuccess, f.Status())
+			pc.awaitArrival(client, vb)
 			return
 		case f.IsResponse(), f.Opcode() == mcbp.OpDCPBufferAck:
 		case f.Opcode() == mcbp.OpDCPStreamReq:
 			request, err := mcbp.ParseStreamRequest(f)
-			require.NoError(s.t, err)
+			require.NoError(pc.t, err)
 			_, err = r.Write(halfSnapshot(f, request))
-			require.NoError(s.t, err)
+			require.NoError(pc.t, err)
 		default: // settings
 			_, err = r.Write(mcbp.Response(f, mcbp.StatusSuccess).Frame())
-			require.NoError(s.t, err)
+			require.NoError(pc.t, err)
 		}
 	}
 }
@@ -296,11 +296,11 @@ func halfSnapshot(f mcbp.Frame, request mcbp.StreamRequest) []byte {
 	return out
 }
 
-// arrived waits until everything that was sent has arrived.
-func (s *site) arrived(client *kv.Client, vb uint16) {
-	s.t.Helper()
-	s.eventually("half a snapshot has arrived", func() error {
-		info, err := client.VBucketDetails(s.t.Context(), vb)
+// awaitArrival waits until everything that was sent has arrived.
+func (pc *processCluster) awaitArrival(client *kv.Client, vb uint16) {
+	pc.t.Helper()
+	pc.eventually("half a snapshot has arrived", func() error {
+		info, err := client.VBucketDetails(pc.t.Context(), vb)
 		if err == nil && info.HighSeqno != halfTo {
 			err = fmt.Errorf("seqno %d", info.HighSeqno)
 		}
@@ -311,26 +311,26 @@ func (s *site) arrived(client *kv.Client, vb uint16) {
 // A live node is failed over while clients write to it, dies, and comes back. Its last commits had reached the others, so it can be
 // added back as it is.
 func TestALiveNodeIsFailedOverAndAddedBack(t *testing.T) {
-	s := newSite(t)
-	s.idle()
+	pc := newProcessCluster(t)
+	pc.idle()
 	acked := int64(0)
 	for round := range *kills {
-		n := s.nodes[round%len(s.nodes)]
-		work := s.startDurableWriters()
-		s.moreWrites(work, 100)
-		_, err := s.command("failover", n.name)
+		n := pc.nodes[round%len(pc.nodes)]
+		work := pc.startDurableWriters()
+		pc.moreWrites(work, 100)
+		_, err := pc.command("failover", n.name)
 		require.NoError(t, err)
 		acked += work.end()
 		n.kill()
-		after := s.startDurableWriters()
-		s.moreWrites(after, 50)
+		after := pc.startDurableWriters()
+		pc.moreWrites(after, 50)
 		n.start()
-		_, err = s.command("add-back", n.name)
+		_, err = pc.command("add-back", n.name)
 		require.NoError(t, err)
-		s.complete(allFour)
+		pc.complete(allFour)
 		acked += after.end()
-		s.requireDurable(work)
-		s.requireDurable(after)
+		pc.requireDurable(work)
+		pc.requireDurable(after)
 	}
 	t.Logf("%d failovers of a live node, %d durable writes acknowledged, all there", *kills, acked)
 }

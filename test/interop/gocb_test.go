@@ -25,7 +25,7 @@ func (w *world) connectBy(scheme string, security gocb.SecurityConfig) *gocb.Clu
 	cluster, err := gocb.Connect(scheme+"://"+strings.Join(w.seeds(), ","), gocb.ClusterOptions{
 		Username: user, Password: password, SecurityConfig: security,
 		// This is far longer than any move takes, so reaching it is a failure.
-		TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: patience / 2, ConnectTimeout: patience / 2},
+		TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: testTimeout / 2, ConnectTimeout: testTimeout / 2},
 		AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 	})
 	require.NoError(w.t, err)
@@ -46,7 +46,7 @@ func (w *world) sdkBucket() *gocb.Bucket {
 func (w *world) bucketBy(scheme string, security gocb.SecurityConfig) *gocb.Bucket {
 	w.t.Helper()
 	bucket := w.connectBy(scheme, security).Bucket(bucketName)
-	require.NoError(w.t, bucket.WaitUntilReady(patience/2, &gocb.WaitUntilReadyOptions{
+	require.NoError(w.t, bucket.WaitUntilReady(testTimeout/2, &gocb.WaitUntilReadyOptions{
 		Context: w.ctx, ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue},
 	}))
 	return bucket

@@ -37,7 +37,7 @@ func (w *world) dcpAgent(name string) *gocbcore.DCPAgent {
 	require.NoError(w.t, err)
 	w.t.Cleanup(func() { _ = agent.Close() })
 	ready := make(chan error, 1)
-	_, err = agent.WaitUntilReady(time.Now().Add(patience), gocbcore.WaitUntilReadyOptions{},
+	_, err = agent.WaitUntilReady(time.Now().Add(testTimeout), gocbcore.WaitUntilReadyOptions{},
 		func(_ *gocbcore.WaitUntilReadyResult, err error) { ready <- err })
 	require.NoError(w.t, err)
 	require.NoError(w.t, <-ready)
@@ -86,21 +86,21 @@ func (c *coreConsumer) open(vb uint16) {
 				for i, e := range log {
 					entries[i] = entry{uint64(e.VbUUID), uint64(e.SeqNo)}
 				}
-				c.opened(vb, entries)
+				c.handleOpened(vb, entries)
 			case errors.As(err, &back):
 				c.rollback(vb, uint64(back.SeqNo))
 				c.ended <- vb
 			default:
-				c.failed(vb, err)
+				c.recordFailure(vb, err)
 			}
 		})
 	if err != nil {
-		c.failed(vb, err)
+		c.recordFailure(vb, err)
 	}
 }
 
-// failed records that a stream could not be opened, unless the test is over.
-func (c *coreConsumer) failed(vb uint16, err error) {
+// recordFailure records that a stream could not be opened, unless the test is over.
+func (c *coreConsumer) recordFailure(vb uint16, err error) {
 	select {
 	case <-c.stop:
 	default:
@@ -147,7 +147,7 @@ func (c *coreConsumer) ModifyCollection(m gocbcore.DcpCollectionModification) {
 
 func (c *coreConsumer) OSOSnapshot(m gocbcore.DcpOSOSnapshot) { c.failf("vb %d: out of order", m.VbID) }
 
-func (c *coreConsumer) SeqNoAdvanced(m gocbcore.DcpSeqNoAdvanced) { c.advanced(m.VbID, m.SeqNo) }
+func (c *coreConsumer) SeqNoAdvanced(m gocbcore.DcpSeqNoAdvanced) { c.handleAdvanced(m.VbID, m.SeqNo) }
 
 func TestTheDCPAgentOfGocbcoreSeesEverySeqno(t *testing.T) {
 	w := newWorld(t)

@@ -40,7 +40,7 @@ func (w *world) readyAgent(bucket string) *gocbcore.Agent {
 	require.NoError(w.t, err)
 	w.t.Cleanup(func() { _ = agent.Close() })
 	ready := make(chan error, 1)
-	_, err = agent.WaitUntilReady(time.Now().Add(patience), gocbcore.WaitUntilReadyOptions{
+	_, err = agent.WaitUntilReady(time.Now().Add(testTimeout), gocbcore.WaitUntilReadyOptions{
 		ServiceTypes: []gocbcore.ServiceType{gocbcore.MemdService},
 	}, func(_ *gocbcore.WaitUntilReadyResult, err error) { ready <- err })
 	require.NoError(w.t, err)
@@ -49,7 +49,7 @@ func (w *world) readyAgent(bucket string) *gocbcore.Agent {
 }
 
 // deadline returns the deadline of an operation: far longer than any move takes, so reaching it is a failure.
-func (w *world) deadline() time.Time { return time.Now().Add(patience / 2) }
+func (w *world) deadline() time.Time { return time.Now().Add(testTimeout / 2) }
 
 func (c *coreClient) set(key, value string) error {
 	done := make(chan error, 1)
@@ -118,5 +118,5 @@ func TestAnAgentWithoutABucketFollowsTheListOfNodes(t *testing.T) {
 		slices.Sort(got)
 		slices.Sort(want)
 		return slices.Equal(want, got)
-	}, patience, 10*time.Millisecond, "it never heard of who came and who went")
+	}, testTimeout, 10*time.Millisecond, "it never heard of who came and who went")
 }

@@ -263,7 +263,7 @@ func (u *uprConsumer) run() {
 	}
 }
 
-func (u *uprConsumer) stopped() bool {
+func (u *uprConsumer) isStopped() bool {
 	select {
 	case <-u.stop:
 		return true
@@ -293,7 +293,7 @@ func (u *uprConsumer) awaitMove(e endedStream) error {
 func (u *uprConsumer) open(vb uint16) {
 	u.feedsMu.Lock()
 	defer u.feedsMu.Unlock()
-	if u.stopped() {
+	if u.isStopped() {
 		return
 	}
 	n, err := u.node(u.book.active(vb))
@@ -341,7 +341,7 @@ func (u *uprConsumer) follow(n *uprNode) {
 	u.feedsMu.Lock()
 	defer u.feedsMu.Unlock()
 	_ = n.conn.Close()
-	if u.stopped() {
+	if u.isStopped() {
 		return
 	}
 	delete(u.feeds, n.addr)
@@ -353,7 +353,7 @@ func (u *uprConsumer) follow(n *uprNode) {
 func (u *uprConsumer) event(n *uprNode, e *memcached.UprEvent) {
 	switch e.Opcode {
 	case gomemcached.UPR_STREAMREQ:
-		u.answered(n, e)
+		u.handleAnswer(n, e)
 	case gomemcached.UPR_SNAPSHOT:
 		u.marker(e.VBucket, e.SnapstartSeq, e.SnapendSeq)
 	case gomemcached.UPR_MUTATION:
@@ -361,30 +361,30 @@ func (u *uprConsumer) event(n *uprNode, e *memcached.UprEvent) {
 	case gomemcached.UPR_DELETION:
 		u.document(e.VBucket, string(e.Key), version{seqno: e.Seqno, deleted: true})
 	case gomemcached.UPR_STREAMEND:
-		u.done(n, endedStream{e.VBucket, n.addr})
+		u.handleStreamEnd(n, endedStream{e.VBucket, n.addr})
 	default:
 		u.failf("vb %d: %v", e.VBucket, e.Opcode)
 	}
 }
 
-func (u *uprConsumer) answered(n *uprNode, e *memcached.UprEvent) {
+func (u *uprConsumer) handleAnswer(n *uprNode, e *memcached.UprEvent) {
 	switch e.Status {
 	case gomemcached.SUCCESS:
 		log := make([]entry, len(*e.FailoverLog))
 		for i, pair := range *e.FailoverLog {
 			log[i] = entry{pair[0], pair[1]}
 		}
-		u.opened(e.VBucket, log)
+		u.handleOpened(e.VBucket, log)
 	case gomemcached.ROLLBACK:
 		u.rollback(e.VBucket, binary.BigEndian.Uint64(e.Value))
-		u.done(n, endedStream{vb: e.VBucket})
+		u.handleStreamEnd(n, endedStream{vb: e.VBucket})
 	default:
 		u.failf("vb %d: status %v", e.VBucket, e.Status) // a feed ends instead of reporting a refusal
 	}
 }
 
-// done reopens a stream of a live feed.
-func (u *uprConsumer) done(n *uprNode, e endedStream) {
+// handleStreamEnd reopens a stream of a live feed.
+func (u *uprConsumer) handleStreamEnd(n *uprNode, e endedStream) {
 	u.feedsMu.Lock()
 	defer u.feedsMu.Unlock()
 	if n.vbs[e.vb] {

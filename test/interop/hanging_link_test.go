@@ -11,18 +11,18 @@ import (
 
 // While a replica's link hangs, another node is failed over. The complete copies become active without waiting for the replica. Only requests for the actives on the replica's node have to wait, and they complete once the link is back.
 func TestAFailoverDoesNotWaitForALinkThatHangs(t *testing.T) {
-	s, nodes := newExposedSite(t, 2)
-	work := s.startVBucketWriters(gocb.DurabilityLevelMajority)
-	work.more(s, 10*vbuckets)
-	before := s.chains()
+	pc, nodes := newExposedCluster(t, 2)
+	work := pc.startVBucketWriters(gocb.DurabilityLevelMajority)
+	work.more(pc, 10*vbuckets)
+	before := pc.chains()
 	nodes[2].link.hang()
-	work.more(s, *betweenFaults)
+	work.more(pc, *betweenFaults)
 	nodes[0].die()
 	began := time.Now()
-	_, err := s.command("failover", nodes[0].name)
+	_, err := pc.command("failover", nodes[0].name)
 	t.Logf("failover took %v: %v", time.Since(began).Round(time.Millisecond), err)
 	promoted := 0
-	for vb, chain := range s.chains() {
+	for vb, chain := range pc.chains() {
 		if before[vb].Active() == nodes[0].name && assert.Contains(t, []string{nodes[1].name, nodes[3].name}, chain.Active(), "vb %d has a complete copy", vb) {
 			promoted++
 		}
@@ -32,13 +32,13 @@ func TestAFailoverDoesNotWaitForALinkThatHangs(t *testing.T) {
 	}
 	assert.NotZero(t, promoted)
 	nodes[2].link.release()
-	s.eventually("the failover is complete", func() error {
-		_, err := s.command("failover", nodes[0].name)
+	pc.eventually("the failover is complete", func() error {
+		_, err := pc.command("failover", nodes[0].name)
 		return err
 	})
-	s.idle()
+	pc.idle()
 	work.end()
-	lost, unserved := work.check(s)
+	lost, unserved := work.check(pc)
 	require.Empty(t, lost)
 	require.Empty(t, unserved)
 }

@@ -116,7 +116,7 @@ func (h *history) judge(t testing.TB) {
 	requests := 0
 	for _, key := range slices.Sorted(maps.Keys(h.of)) {
 		requests += len(h.of[key])
-		if verdict := porcupine.CheckOperationsTimeout(documentModel, h.of[key], patience); verdict != porcupine.Ok {
+		if verdict := porcupine.CheckOperationsTimeout(documentModel, h.of[key], testTimeout); verdict != porcupine.Ok {
 			if wrong = append(wrong, key); len(wrong) <= 3 {
 				t.Errorf("%s is %s:\n%s", key, verdict, h.describe(key))
 			}

@@ -30,7 +30,7 @@ import (
 
 // hosts is a cluster that `shearpin init --host` has written. Its machines are loopback addresses.
 type hosts struct {
-	*site
+	*processCluster
 	engines, agents, managers, etcd []*process
 	// port and system are the engines' ports, local their unencrypted addresses, and management the manager's port for SDKs.
 	port, system, agent, management string
@@ -45,16 +45,16 @@ type hosts struct {
 func hostAddress(i int) string { return fmt.Sprint("127.0.0.", i+1) }
 
 func startHosts(t *testing.T) *hosts {
-	h := initHosts(newEmptySite(t), 3, 1, "vbuckets: 1024", "vbuckets: 12")
+	h := initHosts(newEmptyCluster(t), 3, 1, "vbuckets: 1024", "vbuckets: 12")
 	h.start()
 	return h
 }
 
 // initHosts writes a cluster's files, and changes their ports and paths so that one machine can run it. edits are pairs of old and new text for
 // cluster.yaml. Several managers need -etcd.
-func initHosts(s *site, nodes, managers int, edits ...string) *hosts {
-	t := s.t
-	h := &hosts{site: s, port: freePort(t), system: freePort(t), agent: freePort(t), management: freePort(t), trusted: x509.NewCertPool()}
+func initHosts(pc *processCluster, nodes, managers int, edits ...string) *hosts {
+	t := pc.t
+	h := &hosts{processCluster: pc, port: freePort(t), system: freePort(t), agent: freePort(t), management: freePort(t), trusted: x509.NewCertPool()}
 	args := []string{"init", "--managers", strconv.Itoa(managers), "--bucket", "orders", "--daemon", cmp.Or(*engine, "embedded")}
 	for i := range nodes {
 		args = append(args, "--host", fmt.Sprint("n", i, "=", hostAddress(i)))
@@ -134,13 +134,13 @@ func (h *hosts) edit(path string, pairs ...string) {
 func (h *hosts) try(args ...string) (string, error) {
 	command := exec.CommandContext(h.t.Context(), h.path("shearpin"), args...)
 	command.Dir = h.dir
-	said, err := command.CombinedOutput()
-	return string(said), err
+	output, err := command.CombinedOutput()
+	return string(output), err
 }
 
 func (h *hosts) run(args ...string) {
-	said, err := h.try(args...)
-	require.NoError(h.t, err, said)
+	output, err := h.try(args...)
+	require.NoError(h.t, err, output)
 }
 
 func (h *hosts) must(args ...string) string {
@@ -253,9 +253,9 @@ func (h *hosts) files(t *testing.T) {
 }
 
 func (h *hosts) secondEngine(t *testing.T) {
-	said, err := h.try("engine", "--config", "cluster/n1/agent.yaml")
+	output, err := h.try("engine", "--config", "cluster/n1/agent.yaml")
 	require.Error(t, err)
-	assert.Contains(t, said, "an engine is already running")
+	assert.Contains(t, output, "an engine is already running")
 }
 
 func (h *hosts) roles(t *testing.T) {
@@ -290,7 +290,7 @@ func (h *hosts) roles(t *testing.T) {
 		},
 		"scope": func(login kv.Credentials) error {
 			bucket := h.sdk(login)
-			require.NoError(t, bucket.WaitUntilReady(killPatience, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+			require.NoError(t, bucket.WaitUntilReady(killTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 			err := bucket.CollectionsV2().CreateScope("scope", nil)
 			if err != nil && strings.Contains(err.Error(), "may not change collections") {
 				return mcbp.StatusNoAccess
@@ -315,7 +315,7 @@ func (h *hosts) roles(t *testing.T) {
 	require.NoError(t, err)
 	defer kv.Abort(conn)
 	h.must("users", "remove", "streamer")
-	require.NoError(t, conn.SetReadDeadline(time.Now().Add(killPatience)))
+	require.NoError(t, conn.SetReadDeadline(time.Now().Add(killTimeout)))
 	_, err = io.Copy(io.Discard, conn)
 	require.NotErrorIs(t, err, os.ErrDeadlineExceeded, "the DCP connection of a removed user stays open")
 

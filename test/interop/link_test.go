@@ -143,7 +143,7 @@ func (l *link) carry(near net.Conn) {
 	if !client {
 		l.wait()
 	}
-	far, err := (&net.Dialer{Timeout: patience}).DialContext(context.Background(), "tcp", l.to)
+	far, err := (&net.Dialer{Timeout: testTimeout}).DialContext(context.Background(), "tcp", l.to)
 	if err != nil || !l.keep(far) {
 		return
 	}
@@ -190,7 +190,7 @@ func (l *link) copy(to io.WriteCloser, from net.Conn, client bool) {
 	}
 }
 
-// Connections through a link that hangs stay open, and go on afterwards.
+// Connections through a link that hangs stay open, and continue afterwards.
 func TestALinkHangs(t *testing.T) {
 	server, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -205,7 +205,7 @@ func TestALinkHangs(t *testing.T) {
 		}
 	}()
 	l := newLink(t, server.Addr().String())
-	said := func(conn net.Conn, text string, within time.Duration) error {
+	output := func(conn net.Conn, text string, within time.Duration) error {
 		_, err := conn.Write([]byte(text))
 		require.NoError(t, err)
 		require.NoError(t, conn.SetReadDeadline(time.Now().Add(within)))
@@ -220,16 +220,16 @@ func TestALinkHangs(t *testing.T) {
 		return conn
 	}
 	manager, client := dial(), dial()
-	require.NoError(t, said(manager, "manager", patience))
-	require.NoError(t, said(client, "gocb", patience))
+	require.NoError(t, output(manager, "manager", testTimeout))
+	require.NoError(t, output(client, "gocb", testTimeout))
 	l.hang()
-	require.Error(t, said(manager, "held", 50*time.Millisecond))
-	require.Error(t, said(dial(), "new", 50*time.Millisecond))
-	require.NoError(t, said(client, "free", patience))
+	require.Error(t, output(manager, "held", 50*time.Millisecond))
+	require.Error(t, output(dial(), "new", 50*time.Millisecond))
+	require.NoError(t, output(client, "free", testTimeout))
 	l.release()
-	require.NoError(t, said(manager, "", patience))
+	require.NoError(t, output(manager, "", testTimeout))
 	echo := make([]byte, 4)
-	require.NoError(t, manager.SetReadDeadline(time.Now().Add(patience)))
+	require.NoError(t, manager.SetReadDeadline(time.Now().Add(testTimeout)))
 	_, err = io.ReadFull(manager, echo)
 	require.NoError(t, err)
 	require.Equal(t, "held", string(echo))

@@ -9,10 +9,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// impatient never asks again. By default, clients do so until the lock ends.
-type impatient struct{}
+// noRetry never asks again. By default, clients do so until the lock ends.
+type noRetry struct{}
 
-func (impatient) RetryAfter(gocb.RetryRequest, gocb.RetryReason) gocb.RetryAction {
+func (noRetry) RetryAfter(gocb.RetryRequest, gocb.RetryReason) gocb.RetryAction {
 	return &gocb.NoRetryRetryAction{}
 }
 
@@ -27,9 +27,9 @@ func TestTheSDKLocksDocuments(t *testing.T) {
 	read, err := c.Get("k", nil)
 	require.NoError(t, err)
 	assert.NotEqual(t, locked.Cas(), read.Cas(), "only the holder of the lock knows it")
-	_, err = c.Upsert("k", 2, &gocb.UpsertOptions{RetryStrategy: impatient{}})
+	_, err = c.Upsert("k", 2, &gocb.UpsertOptions{RetryStrategy: noRetry{}})
 	require.ErrorIs(t, err, gocb.ErrDocumentLocked)
-	require.Error(t, c.Unlock("k", locked.Cas()+1, &gocb.UnlockOptions{RetryStrategy: impatient{}}))
+	require.Error(t, c.Unlock("k", locked.Cas()+1, &gocb.UnlockOptions{RetryStrategy: noRetry{}}))
 	require.NoError(t, c.Unlock("k", locked.Cas(), nil))
 	_, err = c.Upsert("k", 2, nil)
 	require.NoError(t, err)
@@ -42,7 +42,7 @@ func TestTheSDKLocksDocuments(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A write that preserves the expiry of a document leaves it as it is, so the document expires all the same.
+// A write that preserves the expiry of a document leaves it as it is, so the document expires anyway.
 func TestTheSDKPreservesAnExpiry(t *testing.T) {
 	w := newWorld(t)
 	c := w.sdk().collection
@@ -53,5 +53,5 @@ func TestTheSDKPreservesAnExpiry(t *testing.T) {
 	assert.Eventually(t, func() bool {
 		found, err := c.Exists("k", nil)
 		return err == nil && !found.Exists()
-	}, patience/2, 50*time.Millisecond)
+	}, testTimeout/2, 50*time.Millisecond)
 }

@@ -44,32 +44,32 @@ func BenchmarkFiles(b *testing.B) {
 	} {
 		b.Run(test.name, func(b *testing.B) {
 			test.shape.nodes, test.shape.size, test.shape.bucket = 2, 1024, test.shape.bucket+", replicas: 0, eviction: full_eviction"
-			s, holder := newMovingSite(b, test.shape), 0
+			mc, holder := newMovingCluster(b, test.shape), 0
 			if test.swap {
-				s.rebalance("n0")
+				mc.rebalance("n0")
 			}
-			s.fill()
+			mc.fill()
 			var costs figures
 			for b.Loop() {
 				for _, method := range []rebalance.CopyMethod{rebalance.CopyDCP, rebalance.CopyFiles} {
-					s.edit("--copy", string(method))
+					mc.edit("--copy", string(method))
 					var keep string
 					if test.swap {
 						holder = 1 - holder
-						keep = s.nodes[holder].name
+						keep = mc.nodes[holder].name
 					} else {
-						s.edit("--replicas", "0")
-						s.rebalance("")
-						s.edit("--replicas", "1")
+						mc.edit("--replicas", "0")
+						mc.rebalance("")
+						mc.edit("--replicas", "1")
 					}
-					s.settle()
-					stop := s.work(*movesWrites)
-					cost := s.measure(func() *rebalance.Report { return s.rebalance(keep) })
+					mc.settle()
+					stop := mc.work(*movesWrites)
+					cost := mc.measure(func() *rebalance.Report { return mc.rebalance(keep) })
 					cost["slowest-read-ms"], cost["slowest-write-ms"] = stop()
 					costs.add(string(method)+"-", cost)
 				}
 				if *engine != "" {
-					costs.add("", map[string]float64{"plain-copy-s/GB": s.plainCopy(s.nodes[holder])})
+					costs.add("", map[string]float64{"plain-copy-s/GB": mc.plainCopy(mc.nodes[holder])})
 				}
 			}
 			costs.report(b)
@@ -111,9 +111,9 @@ type movingShape struct {
 	bucket, limits            string
 }
 
-// movingSite has nodes, agents and a manager as processes, so that their CPU time can be told apart.
-type movingSite struct {
-	*site
+// movingCluster has nodes, agents and a manager as processes, so that their CPU time can be distinguished.
+type movingCluster struct {
+	*processCluster
 	movingShape
 	nodes []*process
 	// ours are the agents and the manager.
@@ -121,67 +121,67 @@ type movingSite struct {
 	data *kvclient.Client
 }
 
-func newMovingSite(t testing.TB, shape movingShape) *movingSite {
-	s := &movingSite{site: &site{t: t, dir: t.TempDir()}, movingShape: shape}
-	s.build()
+func newMovingCluster(t testing.TB, shape movingShape) *movingCluster {
+	mc := &movingCluster{processCluster: &processCluster{t: t, dir: t.TempDir()}, movingShape: shape}
+	mc.build()
 	login := fmt.Sprintf("credentials: {user: %q, password_env: SHEARPIN_PASSWORD}, allow_plain_auth: true", user)
 	var nodes, seeds []string
 	for i := range shape.nodes {
 		name, addr, agent := fmt.Sprint("n", i), freeAddress(t), ""
-		node := s.node(name, addr)
+		node := mc.node(name, addr)
 		node.start()
 		if shape.agents {
-			agent = "unix:" + s.path(name+".sock")
-			s.launch("agent", "agent-"+name, fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %[1]s.state, %[4]s}", name, addr, agent, login))
+			agent = "unix:" + mc.path(name+".sock")
+			mc.launch("agent", "agent-"+name, fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %[1]s.state, %[4]s}", name, addr, agent, login))
 			agent = fmt.Sprintf(", agent: %q", agent)
 		}
-		s.nodes, seeds = append(s.nodes, node), append(seeds, addr)
+		mc.nodes, seeds = append(mc.nodes, node), append(seeds, addr)
 		nodes = append(nodes, fmt.Sprintf("{name: %s, addr: %q, disk: 20GiB%s}", name, addr, agent))
 	}
-	s.manager = s.launch("serve", "manager", fmt.Sprintf("{store: store.db, control: {socket: c.sock}, %s, limits: {%s}, nodes: [%s], buckets: [{name: %s, vbuckets: %d, %s}]}",
+	mc.manager = mc.launch("serve", "manager", fmt.Sprintf("{store: store.db, control: {socket: c.sock}, %s, limits: {%s}, nodes: [%s], buckets: [{name: %s, vbuckets: %d, %s}]}",
 		login, shape.limits, strings.Join(nodes, ", "), bucketName, shape.vbuckets, shape.bucket))
-	s.eventually("the bucket is there", func() error {
-		_, err := s.command("buckets", "map", bucketName)
+	mc.eventually("the bucket is there", func() error {
+		_, err := mc.command("buckets", "map", bucketName)
 		return err
 	})
-	s.idle()
-	s.data = kvclient.New(kvclient.Options{Bucket: bucketName, Seeds: seeds, Credentials: kv.Credentials{User: user, Password: password}})
-	t.Cleanup(s.data.Close)
-	return s
+	mc.idle()
+	mc.data = kvclient.New(kvclient.Options{Bucket: bucketName, Seeds: seeds, Credentials: kv.Credentials{User: user, Password: password}})
+	t.Cleanup(mc.data.Close)
+	return mc
 }
 
-func (s *movingSite) launch(command, name, config string) *process {
-	require.NoError(s.t, os.WriteFile(s.path(name+".yaml"), []byte(config), 0o600))
-	p := s.shearpin(name, command, "--config", s.path(name+".yaml"))
+func (mc *movingCluster) launch(command, name, config string) *process {
+	require.NoError(mc.t, os.WriteFile(mc.path(name+".yaml"), []byte(config), 0o600))
+	p := mc.shearpin(name, command, "--config", mc.path(name+".yaml"))
 	p.start()
-	s.ours = append(s.ours, p)
+	mc.ours = append(mc.ours, p)
 	return p
 }
 
-func (s *movingSite) edit(args ...string) {
-	_, err := s.command(append([]string{"buckets", "edit", bucketName}, args...)...)
-	require.NoError(s.t, err)
+func (mc *movingCluster) edit(args ...string) {
+	_, err := mc.command(append([]string{"buckets", "edit", bucketName}, args...)...)
+	require.NoError(mc.t, err)
 }
 
 // rebalance runs a rebalance to its end, and returns its report. Without keep it uses all nodes.
-func (s *movingSite) rebalance(keep string) *rebalance.Report {
+func (mc *movingCluster) rebalance(keep string) *rebalance.Report {
 	args := []string{"rebalance"}
 	if keep != "" {
 		args = append(args, "--keep", keep)
 	}
-	_, err := s.command(args...)
-	require.NoError(s.t, err)
-	return s.lastReport()
+	_, err := mc.command(args...)
+	require.NoError(mc.t, err)
+	return mc.lastReport()
 }
 
-func (s *site) lastReport() *rebalance.Report {
-	api := control.NewSocketClient(s.path("c.sock"))
+func (pc *processCluster) lastReport() *rebalance.Report {
+	api := control.NewSocketClient(pc.path("c.sock"))
 	defer api.Close()
-	reports, err := api.Reports(s.t.Context())
-	require.NoError(s.t, err)
+	reports, err := api.Reports(pc.t.Context())
+	require.NoError(pc.t, err)
 	last := slices.MaxFunc(reports, func(a, b rebalance.Report) int { return a.Started.Compare(b.Started) })
-	report, err := api.Report(s.t.Context(), last.ID)
-	require.NoError(s.t, err)
+	report, err := api.Report(pc.t.Context(), last.ID)
+	require.NoError(pc.t, err)
 	return report
 }
 
@@ -198,13 +198,13 @@ func newCopies(report *rebalance.Report) (copies []rebalance.CopyReport) {
 }
 
 // fill writes the documents, and waits until the engines have replicated and flushed them.
-func (s *movingSite) fill() {
-	s.writeDocuments(s.data, s.documents, s.size)
-	s.settle()
+func (mc *movingCluster) fill() {
+	mc.writeDocuments(mc.data, mc.documents, mc.size)
+	mc.settle()
 }
 
 // writeDocuments writes documents that can't be compressed.
-func (s *site) writeDocuments(data *kvclient.Client, documents, size int) {
+func (pc *processCluster) writeDocuments(data *kvclient.Client, documents, size int) {
 	random := rand.NewChaCha8([32]byte{})
 	for first := 0; first < documents; first += 1000 {
 		var batch []mcbp.Packet
@@ -213,22 +213,22 @@ func (s *site) writeDocuments(data *kvclient.Client, documents, size int) {
 			_, _ = random.Read(value) // it never fails
 			batch = append(batch, mcbp.Packet{Opcode: mcbp.OpSet, Extras: make([]byte, 8), Key: fmt.Append(nil, "document-", i), Value: value})
 		}
-		answers, err := data.Batch(s.t.Context(), batch)
-		require.NoError(s.t, err)
+		answers, err := data.Batch(pc.t.Context(), batch)
+		require.NoError(pc.t, err)
 		for _, answer := range answers {
-			require.Equal(s.t, mcbp.StatusSuccess, answer.Status())
+			require.Equal(pc.t, mcbp.StatusSuccess, answer.Status())
 		}
 	}
 }
 
-func (s *movingSite) settle() { s.awaitQuiet(s.nodes) }
+func (mc *movingCluster) settle() { mc.awaitQuiet(mc.nodes) }
 
 // awaitQuiet waits until the engines have finished their work in the background, such as flushing and compacting.
-func (s *site) awaitQuiet(engines []*process) {
-	s.eventually("the engines are idle", func() error {
-		before := cpu(s.t, engines)
+func (pc *processCluster) awaitQuiet(engines []*process) {
+	pc.eventually("the engines are idle", func() error {
+		before := cpu(pc.t, engines)
 		realtime.Observe(500 * time.Millisecond)
-		if used := cpu(s.t, engines) - before; used > 0.15 {
+		if used := cpu(pc.t, engines) - before; used > 0.15 {
 			return fmt.Errorf("they have used %.2f s of CPU in half a second", used)
 		}
 		return nil
@@ -245,11 +245,11 @@ func cpu(t testing.TB, processes []*process) (seconds float64) {
 }
 
 // measure returns the costs of a rebalance.
-func (s *movingSite) measure(run func() *rebalance.Report) map[string]float64 {
-	engines, ours := cpu(s.t, s.nodes), cpu(s.t, s.ours)
+func (mc *movingCluster) measure(run func() *rebalance.Report) map[string]float64 {
+	engines, ours := cpu(mc.t, mc.nodes), cpu(mc.t, mc.ours)
 	report := run()
-	engines, ours = cpu(s.t, s.nodes)-engines, cpu(s.t, s.ours)-ours
-	gigabytes := float64(len(newCopies(report))*s.documents/s.vbuckets*s.size) / 1e9
+	engines, ours = cpu(mc.t, mc.nodes)-engines, cpu(mc.t, mc.ours)-ours
+	gigabytes := float64(len(newCopies(report))*mc.documents/mc.vbuckets*mc.size) / 1e9
 	files := slices.DeleteFunc(newCopies(report), func(built rebalance.CopyReport) bool { return built.By != rebalance.CopyFiles })
 	return map[string]float64{
 		"s/GB": float64(report.Took) / gigabytes, "engines-cpu-s/GB": engines / gigabytes, "own-cpu-s/GB": ours / gigabytes,
@@ -259,9 +259,9 @@ func (s *movingSite) measure(run func() *rebalance.Report) map[string]float64 {
 
 // work writes and reads documents until stop is called. That checks that all acknowledged writes are there, and returns the times of the
 // slowest requests in milliseconds.
-func (s *movingSite) work(perSecond int) (stop func() (read, write float64)) {
+func (mc *movingCluster) work(perSecond int) (stop func() (read, write float64)) {
 	const clients = 4
-	ctx, cancel := context.WithCancel(s.t.Context())
+	ctx, cancel := context.WithCancel(mc.t.Context())
 	run := rand.Uint64()
 	var all sync.WaitGroup
 	var reads, writes [clients]time.Duration
@@ -272,12 +272,12 @@ func (s *movingSite) work(perSecond int) (stop func() (read, write float64)) {
 			defer ticks.Stop()
 			for ; ctx.Err() == nil; <-ticks.C {
 				key, began := fmt.Sprint(run, "-", c, "-", len(written[c])), time.Now()
-				if _, err := s.data.Set(s.t.Context(), key, kv.Item{Value: []byte(key)}); err == nil { // a failed write gives no guarantee
+				if _, err := mc.data.Set(mc.t.Context(), key, kv.Item{Value: []byte(key)}); err == nil { // a failed write gives no guarantee
 					written[c] = append(written[c], key)
 				}
 				writes[c], began = max(writes[c], time.Since(began)), time.Now()
-				_, err := s.data.Get(s.t.Context(), fmt.Sprint("document-", rand.IntN(s.documents)))
-				assert.NoError(s.t, err)
+				_, err := mc.data.Get(mc.t.Context(), fmt.Sprint("document-", rand.IntN(mc.documents)))
+				assert.NoError(mc.t, err)
 				reads[c] = max(reads[c], time.Since(began))
 			}
 		})
@@ -286,17 +286,17 @@ func (s *movingSite) work(perSecond int) (stop func() (read, write float64)) {
 		cancel()
 		all.Wait()
 		for _, key := range slices.Concat(written[:]...) {
-			item, err := s.data.Get(s.t.Context(), key)
-			require.NoError(s.t, err, "an acknowledged write is missing")
-			require.Equal(s.t, key, string(item.Value))
+			item, err := mc.data.Get(mc.t.Context(), key)
+			require.NoError(mc.t, err, "an acknowledged write is missing")
+			require.Equal(mc.t, key, string(item.Value))
 		}
 		return slices.Max(reads[:]).Seconds() * 1000, slices.Max(writes[:]).Seconds() * 1000
 	}
 }
 
 // files returns the files of a node whose paths match.
-func (s *movingSite) files(node *process, matches func(path string) bool) (paths []string) {
-	require.NoError(s.t, filepath.WalkDir(s.path(node.name), func(path string, entry fs.DirEntry, err error) error {
+func (mc *movingCluster) files(node *process, matches func(path string) bool) (paths []string) {
+	require.NoError(mc.t, filepath.WalkDir(mc.path(node.name), func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() && matches(path) {
 			paths = append(paths, path)
 		}
@@ -306,16 +306,16 @@ func (s *movingSite) files(node *process, matches func(path string) bool) (paths
 }
 
 // plainCopy copies an engine's files one after the other, and returns the seconds per GB of documents.
-func (s *movingSite) plainCopy(node *process) float64 {
-	s.settle()
+func (mc *movingCluster) plainCopy(node *process) float64 {
+	mc.settle()
 	began := time.Now()
-	for _, path := range s.files(node, func(path string) bool { return strings.Contains(path, ".couch.") }) {
+	for _, path := range mc.files(node, func(path string) bool { return strings.Contains(path, ".couch.") }) {
 		content, err := os.ReadFile(path)
-		require.NoError(s.t, err)
-		file, err := os.Create(s.path("plain-copy"))
-		require.NoError(s.t, err)
+		require.NoError(mc.t, err)
+		file, err := os.Create(mc.path("plain-copy"))
+		require.NoError(mc.t, err)
 		_, err = file.Write(content)
-		require.NoError(s.t, errors.Join(err, file.Sync(), file.Close()))
+		require.NoError(mc.t, errors.Join(err, file.Sync(), file.Close()))
 	}
-	return time.Since(began).Seconds() / (float64(s.documents*s.size) / 1e9)
+	return time.Since(began).Seconds() / (float64(mc.documents*mc.size) / 1e9)
 }

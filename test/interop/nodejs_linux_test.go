@@ -34,14 +34,14 @@ var installNodeSDK = sync.OnceValues(func() (string, error) {
 	if err := os.CopyFS(dir, os.DirFS("testdata/nodejs")); err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 3*killPatience)
+	ctx, cancel := context.WithTimeout(context.Background(), 3*killTimeout)
 	defer cancel()
 	// The SDK's binary is a package of its own, so no installation script is needed.
 	// The lock file pins all versions, but lacks the binary for Windows, which `npm ci` would demand.
 	install := exec.CommandContext(ctx, "npm", "install", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-update-notifier")
 	install.Dir = dir
-	if said, err := install.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("npm install: %w: %s", err, said)
+	if output, err := install.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("npm install: %w: %s", err, output)
 	}
 	return dir, nil
 })
@@ -70,15 +70,15 @@ func (a *nodeApplications) startOne(bucket string, keys int) {
 	for i := range a.engines {
 		seeds = append(seeds, a.endpoint(i, a.shop).Addr)
 	}
-	ctx, cancel := context.WithTimeout(a.t.Context(), killPatience)
+	ctx, cancel := context.WithTimeout(a.t.Context(), killTimeout)
 	defer cancel()
 	app := exec.CommandContext(ctx, "node", "start.js")
 	app.Dir, app.Env = a.folder, append(os.Environ(),
 		"SEEDS=couchbases://"+strings.Join(seeds, ","), "CA="+a.path("cluster/n0/ca.pem"), "LOGIN="+a.shop.User, "PASSWORD="+a.shop.Password,
 		"BUCKET="+bucket, "KEYS="+strings.Join(spreadKeys(), " "), fmt.Sprint("NEEDED=", keys))
-	said, err := app.CombinedOutput()
+	output, err := app.CombinedOutput()
 	number := a.starts.Add(1)
-	assert.NoError(a.t, err, "start %d: %s", number, said)
+	assert.NoError(a.t, err, "start %d: %s", number, output)
 }
 
 // keepStarting starts one application after another. Each must store half of its keys, which is

@@ -15,15 +15,15 @@ import (
 // operator follows the manager's advice literally, and has no other knowledge of the cluster. When a command is refused, the next one is
 // tried. Only when none is left does the operator repair a node, starting with the one that has been down longest and so has missed most. Commands that discard data come last.
 type operator struct {
-	site  *site
-	nodes []*exposed
+	cluster *processCluster
+	nodes   []*exposedNode
 	// left are the faults that are still active.
-	left []struck
+	left []faultedNode
 	// tried are commands that would do nothing more, because nothing has changed since.
 	tried map[string]bool
-	// told are the commands that the last refusal suggested, and refused is the command that they should unblock.
-	told    []string
-	refused string
+	// reported are the commands that the last refusal suggested, and refused is the command that they should unblock.
+	reported []string
+	refused  string
 	// warned holds the manager's warnings about changes that vbuckets may lack.
 	warned [vbuckets][]warning
 	// did lists the actions taken, in order.
@@ -36,11 +36,11 @@ type warning struct{ given, since time.Time }
 // patientOperator is how many steps are tried.
 const patientOperator = 30
 
-func newOperator(s *site, nodes []*exposed, what []struck) *operator {
-	o := &operator{site: s, nodes: nodes, tried: map[string]bool{}}
-	for _, is := range what {
-		if is.by.end != nil {
-			o.left = append(o.left, is)
+func newOperator(pc *processCluster, nodes []*exposedNode, what []faultedNode) *operator {
+	o := &operator{cluster: pc, nodes: nodes, tried: map[string]bool{}}
+	for _, faulted := range what {
+		if faulted.by.end != nil {
+			o.left = append(o.left, faulted)
 		}
 	}
 	return o
@@ -48,19 +48,19 @@ func newOperator(s *site, nodes []*exposed, what []struck) *operator {
 
 // followAdvice returns when no advice is left.
 func (o *operator) followAdvice() {
-	t := o.site.t
+	t := o.cluster.t
 	t.Helper()
 	for range patientOperator {
-		status := o.settled()
-		advice := slices.DeleteFunc(append(o.advice(status), o.told...), func(command string) bool { return o.tried[command] })
+		status := o.awaitSettled()
+		advice := slices.DeleteFunc(append(o.advice(status), o.reported...), func(command string) bool { return o.tried[command] })
 		safe := slices.DeleteFunc(slices.Clone(advice), givesUp)
 		switch needed := o.toStart(status); {
 		case needed != "":
-			o.mend(needed)
+			o.heal(needed)
 		case len(safe) > 0:
 			o.obey(safe[0])
 		case len(o.left) > 0:
-			o.mend(o.left[0].node.name)
+			o.heal(o.left[0].node.name)
 		case len(advice) > 0:
 			o.obey(advice[0])
 		default:
@@ -78,9 +78,9 @@ func (o *operator) toStart(status clusterStatus) string {
 		if advice.Command != "" || !strings.HasPrefix(nodes, "Start ") || why == "" {
 			continue
 		}
-		for _, is := range o.left {
-			if slices.Contains(strings.FieldsFunc(nodes, func(r rune) bool { return r == ' ' || r == ',' }), is.node.name) {
-				return is.node.name
+		for _, faulted := range o.left {
+			if slices.Contains(strings.FieldsFunc(nodes, func(r rune) bool { return r == ' ' || r == ',' }), faulted.node.name) {
+				return faulted.node.name
 			}
 		}
 	}
@@ -97,47 +97,47 @@ func givesUp(command string) bool {
 func (o *operator) obey(command string) {
 	args := strings.Fields(command)[1:]
 	if args[0] == "add-back" {
-		o.mend(args[1])
+		o.heal(args[1])
 	}
-	out, err := o.site.command(args...)
+	out, err := o.cluster.command(args...)
 	o.did = append(o.did, command)
 	o.listen(string(out))
 	if err != nil {
 		o.did[len(o.did)-1] += " (refused)"
-		o.site.t.Logf("%v", err)
+		o.cluster.t.Logf("%v", err)
 		o.listen(err.Error())
 		o.tried[command] = true
-		if told := o.commandsIn(strings.TrimPrefix(err.Error(), command)); len(told) > 0 {
-			o.told, o.refused = told, command
+		if reported := o.commandsIn(strings.TrimPrefix(err.Error(), command)); len(reported) > 0 {
+			o.reported, o.refused = reported, command
 		}
 		return
 	}
-	o.site.t.Logf("%s: %s", command, out)
+	o.cluster.t.Logf("%s: %s", command, out)
 	again := ""
-	if slices.Contains(o.told, command) {
+	if slices.Contains(o.reported, command) {
 		again = o.refused
 	}
-	o.changed()
+	o.resetRefusals()
 	o.tried[command] = true
 	if again != "" {
 		o.obey(again)
 	}
 }
 
-// changed forgets which commands were refused.
-func (o *operator) changed() {
+// resetRefusals forgets which commands were refused.
+func (o *operator) resetRefusals() {
 	clear(o.tried)
-	o.told, o.refused = nil, ""
+	o.reported, o.refused = nil, ""
 }
 
-// mend ends a node's fault.
-func (o *operator) mend(node string) {
-	for i, is := range o.left {
-		if is.node.name == node {
-			is.by.end(is.node)
+// heal ends a node's fault.
+func (o *operator) heal(node string) {
+	for i, faulted := range o.left {
+		if faulted.node.name == node {
+			faulted.by.end(faulted.node)
 			o.left = slices.Delete(o.left, i, i+1)
 			o.did = append(o.did, "("+node+" is mended)")
-			o.changed()
+			o.resetRefusals()
 			return
 		}
 	}
@@ -177,12 +177,12 @@ type clusterStatus struct {
 	} `json:"buckets"`
 }
 
-// settled waits until the manager knows which nodes are in trouble, and its janitor has looked at the bucket since.
-func (o *operator) settled() (status clusterStatus) {
-	t := o.site.t
+// awaitSettled waits until the manager knows which nodes are in trouble, and its janitor has looked at the bucket since.
+func (o *operator) awaitSettled() (status clusterStatus) {
+	t := o.cluster.t
 	t.Helper()
-	look := func() {
-		out, err := o.site.command("status", "--json")
+	poll := func() {
+		out, err := o.cluster.command("status", "--json")
 		require.NoError(t, err)
 		status = decoded[clusterStatus](t, out)
 		for _, loss := range status.Buckets[0].Losses {
@@ -191,11 +191,11 @@ func (o *operator) settled() (status clusterStatus) {
 			}
 		}
 	}
-	o.site.eventually("the manager knows which nodes are in trouble", func() error {
-		look()
+	o.cluster.eventually("the manager knows which nodes are in trouble", func() error {
+		poll()
 		for _, m := range status.Members {
 			want := "up"
-			if slices.ContainsFunc(o.left, func(is struck) bool { return is.node.name == m.Name }) {
+			if slices.ContainsFunc(o.left, func(faulted faultedNode) bool { return faulted.node.name == m.Name }) {
 				want = "down"
 			}
 			i := slices.IndexFunc(status.Nodes, func(n struct {
@@ -213,8 +213,8 @@ func (o *operator) settled() (status clusterStatus) {
 	})
 	for range 2 { // the first may have begun before
 		last := status.Buckets[0].Checked
-		o.site.eventually("the janitor looks", func() error {
-			look()
+		o.cluster.eventually("the janitor looks", func() error {
+			poll()
 			if status.State != "idle" || !status.Buckets[0].Checked.After(last) {
 				return errors.New("not yet")
 			}
@@ -226,9 +226,9 @@ func (o *operator) settled() (status clusterStatus) {
 
 // advice returns the commands that status names, and if it names none, those that explain has for a vbucket of each kind of problem.
 func (o *operator) advice(status clusterStatus) []string {
-	t := o.site.t
+	t := o.cluster.t
 	t.Helper()
-	out, err := o.site.command("status")
+	out, err := o.cluster.command("status")
 	require.NoError(t, err)
 	t.Logf("%s", out)
 	o.listen(string(out))
@@ -236,8 +236,8 @@ func (o *operator) advice(status clusterStatus) []string {
 	if len(commands) > 0 {
 		return commands
 	}
-	for _, vb := range o.troubled(status) {
-		out, err := o.site.command("explain", bucketName, strconv.Itoa(vb))
+	for _, vb := range o.problemVBuckets(status) {
+		out, err := o.cluster.command("explain", bucketName, strconv.Itoa(vb))
 		require.NoError(t, err)
 		t.Logf("%s", out)
 		o.listen(string(out))
@@ -246,26 +246,26 @@ func (o *operator) advice(status clusterStatus) []string {
 	return commands
 }
 
-// troubled returns a vbucket of each kind of problem.
-func (o *operator) troubled(status clusterStatus) (vbs []int) {
-	is := status.Buckets[0]
+// problemVBuckets returns a vbucket of each kind of problem.
+func (o *operator) problemVBuckets(status clusterStatus) (vbs []int) {
+	record := status.Buckets[0]
 	kinds := map[string]bool{}
-	for _, held := range is.Held {
+	for _, held := range record.Held {
 		if !kinds[held.Kind] {
 			vbs = append(vbs, held.VB)
 		}
 		kinds[held.Kind] = true
 	}
 	for vb := range vbuckets {
-		if len(is.Kept[vb]) > 0 {
+		if len(record.Kept[vb]) > 0 {
 			vbs = append(vbs, vb)
 			break
 		}
 	}
-	if is.Map.Lost+is.Map.Short == 0 {
+	if record.Map.Lost+record.Map.Short == 0 {
 		return vbs
 	}
-	chains := o.site.chains()
+	chains := o.cluster.chains()
 	for _, wrong := range []func(vb int) bool{
 		func(vb int) bool { return chains[vb].Active() == "" },
 		func(vb int) bool { return chains[vb].Active() != "" && slices.Contains(chains[vb], "") },
@@ -282,7 +282,7 @@ func (o *operator) troubled(status clusterStatus) (vbs []int) {
 
 var commandText = regexp.MustCompile(`shearpin ([a-z][a-z-]*)((?: [^\s;:()]+)*)`)
 
-// commandsIn finds commands that can be typed as they stand. The text goes on after a command, so it ends with the last word that can
+// commandsIn finds commands that can be typed as they stand. The text continues after a command, so it ends with the last word that can
 // belong to it.
 func (o *operator) commandsIn(text string) (commands []string) {
 	for _, found := range commandText.FindAllStringSubmatch(text, -1) {
@@ -314,7 +314,7 @@ func (o *operator) argument(word string) bool {
 		return true
 	}
 	for name := range strings.SplitSeq(word, ",") {
-		if !slices.ContainsFunc(o.nodes, func(n *exposed) bool { return n.name == name }) {
+		if !slices.ContainsFunc(o.nodes, func(n *exposedNode) bool { return n.name == name }) {
 			return false
 		}
 	}
@@ -328,11 +328,11 @@ var warningText = regexp.MustCompile(`(?:\d+ vbuckets \(([^)]*)\)|vb (\d+)) ` +
 // listen notes the vbuckets that a text names as possibly lacking changes.
 func (o *operator) listen(text string) {
 	for _, found := range warningText.FindAllStringSubmatch(text, -1) {
-		is := warning{given: time.Now()}
+		warning := warning{given: time.Now()}
 		if found[3] != "" {
 			var err error
-			is.since, err = time.ParseInLocation(time.DateTime, found[3], time.Local)
-			require.NoError(o.site.t, err)
+			warning.since, err = time.ParseInLocation(time.DateTime, found[3], time.Local)
+			require.NoError(o.cluster.t, err)
 		}
 		for part := range strings.SplitSeq(found[1]+found[2], ", ") {
 			from, to, ranged := strings.Cut(part, "-")
@@ -344,9 +344,9 @@ func (o *operator) listen(text string) {
 				continue // the list is truncated with "…", so the rest is unknown
 			}
 			last, err := strconv.Atoi(to)
-			require.NoError(o.site.t, err)
+			require.NoError(o.cluster.t, err)
 			for vb := first; vb <= last; vb++ {
-				o.warned[vb] = append(o.warned[vb], is)
+				o.warned[vb] = append(o.warned[vb], warning)
 			}
 		}
 	}

@@ -34,14 +34,14 @@ var (
 	built     = flag.String("shearpin", "", "a shearpin to test, in place of building this one; with an older one, see what a test finds there")
 )
 
-// killPatience is the timeout for anything that a test with processes waits for.
-const killPatience = 2 * time.Minute
+// killTimeout is the timeout for anything that a test with processes waits for.
+const killTimeout = 2 * time.Minute
 
-// site is a cluster of processes: four nodes with disks, which all hold the bucket, and a manager.
-type site struct {
+// processCluster is a cluster of processes: four nodes with disks, which all hold the bucket, and a manager.
+type processCluster struct {
 	t       testing.TB
 	dir     string
-	dice    *rand.Rand
+	rng     *rand.Rand
 	nodes   []*process
 	manager *process
 	works   int // how often durable writers were started
@@ -51,9 +51,9 @@ type site struct {
 // process is a program that can be killed and restarted. It runs under a shell that kills it when lifeline is closed,
 // which also happens if the test itself is killed, so nothing is left running.
 type process struct {
-	site *site
-	name string
-	addr string // of a node
+	cluster *processCluster
+	name    string
+	addr    string // of a node
 	// command is the program and its arguments. It can be used when the file ready exists and is not empty.
 	command  []string
 	ready    string
@@ -71,32 +71,32 @@ type process struct {
 // untilEOF runs a program until standard input ends. The program gets only the signals whose names are written there.
 const untilEOF = `trap '' HUP INT TERM; "$@" >&2 & while read -r signal; do kill -"$signal" $!; echo; done; kill -9 $!; wait $!`
 
-func newSite(t *testing.T) *site {
+func newProcessCluster(t *testing.T) *processCluster {
 	t.Helper()
-	s := newEmptySite(t)
+	pc := newEmptyCluster(t)
 	for i := range 4 {
 		name := fmt.Sprintf("n%d", i)
 		addr := freeAddress(t)
-		node := s.node(name, addr)
+		node := pc.node(name, addr)
 		node.addr = addr
-		s.nodes = append(s.nodes, node)
+		pc.nodes = append(pc.nodes, node)
 		node.start()
 	}
-	s.manage(user, fmt.Sprintf("buckets: [{name: %s, vbuckets: %d, replicas: 2}]\n", bucketName, vbuckets))
-	return s
+	pc.manage(user, fmt.Sprintf("buckets: [{name: %s, vbuckets: %d, replicas: 2}]\n", bucketName, vbuckets))
+	return pc
 }
 
-// newEmptySite has no processes yet.
-func newEmptySite(t *testing.T) *site {
+// newEmptyCluster has no processes yet.
+func newEmptyCluster(t *testing.T) *processCluster {
 	t.Helper()
-	s := &site{t: t, dir: t.TempDir(), dice: rand.New(rand.NewPCG(*killsSeed, 0))}
+	pc := &processCluster{t: t, dir: t.TempDir(), rng: rand.New(rand.NewPCG(*killsSeed, 0))}
 	t.Cleanup(func() {
 		if t.Failed() {
-			s.tellLogs()
+			pc.dumpLogs()
 		}
 	})
-	s.build()
-	return s
+	pc.build()
+	return pc
 }
 
 // scratch is a folder that lasts for all tests.
@@ -117,41 +117,41 @@ var program = sync.OnceValues(func() (string, error) {
 		return filepath.Abs(*built)
 	}
 	path := filepath.Join(scratch, "shearpin")
-	if said, err := exec.Command("go", "-C", "../..", "build", "-o", path, "./rebalance/cmd/shearpin").CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%w: %s", err, said)
+	if output, err := exec.Command("go", "-C", "../..", "build", "-o", path, "./rebalance/cmd/shearpin").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w: %s", err, output)
 	}
 	return path, nil
 })
 
-// build puts the command into the site's folder.
-func (s *site) build() {
-	s.t.Helper()
+// build puts the command into the cluster's folder.
+func (pc *processCluster) build() {
+	pc.t.Helper()
 	path, err := program()
-	require.NoError(s.t, err)
-	require.NoError(s.t, os.Symlink(path, s.path("shearpin")))
+	require.NoError(pc.t, err)
+	require.NoError(pc.t, os.Symlink(path, pc.path("shearpin")))
 }
 
 // manage starts a manager of all nodes, and waits until it has the bucket. Without a user, the nodes have no accounts.
-func (s *site) manage(user, more string) {
-	s.t.Helper()
+func (pc *processCluster) manage(user, more string) {
+	pc.t.Helper()
 	var config strings.Builder
 	if user != "" {
 		fmt.Fprintf(&config, "credentials: {user: %q, password_env: SHEARPIN_PASSWORD}\n", user)
 	}
 	fmt.Fprintf(&config, "store: store.db\ncontrol: {socket: c.sock}\njanitor_interval: 1s\n%snodes:\n", more)
-	for _, n := range s.nodes {
+	for _, n := range pc.nodes {
 		fmt.Fprintf(&config, "  - {name: %s, addr: %q}\n", n.name, n.addr)
 	}
-	require.NoError(s.t, os.WriteFile(s.path("cluster.yaml"), []byte(config.String()), 0o600))
-	s.manager = s.shearpin("manager", "serve", "--config", s.path("cluster.yaml"))
-	s.manager.start()
-	s.eventually("the bucket is there", func() error {
-		_, err := s.command("buckets", "map", bucketName)
+	require.NoError(pc.t, os.WriteFile(pc.path("cluster.yaml"), []byte(config.String()), 0o600))
+	pc.manager = pc.shearpin("manager", "serve", "--config", pc.path("cluster.yaml"))
+	pc.manager.start()
+	pc.eventually("the bucket is there", func() error {
+		_, err := pc.command("buckets", "map", bucketName)
 		return err
 	})
 }
 
-func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
+func (pc *processCluster) path(name string) string { return filepath.Join(pc.dir, name) }
 
 func freeAddress(t testing.TB) string {
 	t.Helper()
@@ -166,40 +166,40 @@ func freePort(t testing.TB) string {
 }
 
 // node returns a node as a process: ours, or a real engine.
-func (s *site) node(name, addr string) *process {
-	s.t.Helper()
-	env := s.slowDisk()
-	addr, slowLink := s.slowLink(addr)
+func (pc *processCluster) node(name, addr string) *process {
+	pc.t.Helper()
+	env := pc.slowDisk()
+	addr, slowLink := pc.slowLink(addr)
 	if *engine == "" {
-		p := s.embedded(name, addr)
+		p := pc.embeddedNode(name, addr)
 		p.slowLink = slowLink
 		return p
 	}
-	prepared, err := daemon.Prepare(s.t.Context(), daemon.Options{
-		Shearpin: s.path("shearpin"), Program: *engine, Dir: s.path(name), Addr: addr, Password: password,
+	prepared, err := daemon.Prepare(pc.t.Context(), daemon.Options{
+		Shearpin: pc.path("shearpin"), Program: *engine, Dir: pc.path(name), Addr: addr, Password: password,
 	})
-	require.NoError(s.t, err)
-	return s.process(&process{name: name, command: prepared.Command, ready: prepared.Ready, env: env, slowLink: slowLink})
+	require.NoError(pc.t, err)
+	return pc.process(&process{name: name, command: prepared.Command, ready: prepared.Ready, env: env, slowLink: slowLink})
 }
 
-// embedded returns an embedded node.
-func (s *site) embedded(name, addr string) *process {
-	s.t.Helper()
-	return s.shearpin(name, "kvnode", "--listen", addr, "--name", name, "--data", s.path(name), "--user", user)
+// embeddedNode returns an embedded node.
+func (pc *processCluster) embeddedNode(name, addr string) *process {
+	pc.t.Helper()
+	return pc.shearpin(name, "kvnode", "--listen", addr, "--name", name, "--data", pc.path(name), "--user", user)
 }
 
-func (s *site) shearpin(name string, args ...string) *process {
-	s.t.Helper()
-	ready := s.path(name + ".ready")
-	return s.process(&process{name: name, command: slices.Concat([]string{s.path("shearpin")}, args, []string{"--ready", ready}), ready: ready})
+func (pc *processCluster) shearpin(name string, args ...string) *process {
+	pc.t.Helper()
+	ready := pc.path(name + ".ready")
+	return pc.process(&process{name: name, command: slices.Concat([]string{pc.path("shearpin")}, args, []string{"--ready", ready}), ready: ready})
 }
 
-func (s *site) process(p *process) *process {
-	s.t.Helper()
-	log, err := os.Create(s.path(p.name + ".log"))
-	require.NoError(s.t, err)
-	p.site, p.log = s, log
-	s.t.Cleanup(func() {
+func (pc *processCluster) process(p *process) *process {
+	pc.t.Helper()
+	log, err := os.Create(pc.path(p.name + ".log"))
+	require.NoError(pc.t, err)
+	p.cluster, p.log = pc, log
+	pc.t.Cleanup(func() {
 		p.kill()
 		_ = log.Close()
 	})
@@ -208,7 +208,7 @@ func (s *site) process(p *process) *process {
 
 // start returns when the process is ready.
 func (p *process) start() {
-	t := p.site.t
+	t := p.cluster.t
 	t.Helper()
 	if err := os.Remove(p.ready); !errors.Is(err, os.ErrNotExist) {
 		require.NoError(t, err)
@@ -222,7 +222,7 @@ func (p *process) start() {
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	p.cmd, p.lifeline = cmd, lifeline
-	p.site.eventually(p.name+" is ready", func() error {
+	p.cluster.eventually(p.name+" is ready", func() error {
 		info, err := os.Stat(p.ready)
 		if err == nil && info.Size() == 0 {
 			err = errors.New("it is not")
@@ -237,9 +237,9 @@ func (p *process) start() {
 // signal sends a signal by its name, and returns once it has been sent.
 func (p *process) signal(name string) {
 	_, err := fmt.Fprintln(p.lifeline, name)
-	require.NoError(p.site.t, err)
+	require.NoError(p.cluster.t, err)
 	_, err = io.ReadFull(p.receipts, make([]byte, 1))
-	require.NoError(p.site.t, err)
+	require.NoError(p.cluster.t, err)
 }
 
 // kill sends SIGKILL, and fails the test if the process had already ended by itself.
@@ -250,15 +250,15 @@ func (p *process) kill() {
 	if p.cmd != nil {
 		_ = p.lifeline.Close()
 		_ = p.cmd.Wait()
-		assert.Equal(p.site.t, 128+int(syscall.SIGKILL), p.cmd.ProcessState.ExitCode(), "%s ended by itself", p.name)
+		assert.Equal(p.cluster.t, 128+int(syscall.SIGKILL), p.cmd.ProcessState.ExitCode(), "%s ended by itself", p.name)
 		p.cmd = nil
 	}
 }
 
 // eventually retries until it succeeds.
-func (s *site) eventually(what string, try func() error) {
-	s.t.Helper()
-	deadline := time.Now().Add(killPatience)
+func (pc *processCluster) eventually(what string, try func() error) {
+	pc.t.Helper()
+	deadline := time.Now().Add(killTimeout)
 	ticker := time.NewTicker(20 * time.Millisecond)
 	defer ticker.Stop()
 	for {
@@ -266,16 +266,16 @@ func (s *site) eventually(what string, try func() error) {
 		if err == nil {
 			return
 		}
-		require.True(s.t, time.Now().Before(deadline), "%s: %v", what, err)
+		require.True(pc.t, time.Now().Before(deadline), "%s: %v", what, err)
 		<-ticker.C
 	}
 }
 
 // command runs a client command against the manager.
-func (s *site) command(args ...string) (out []byte, err error) {
-	ctx, cancel := context.WithTimeout(s.t.Context(), killPatience)
+func (pc *processCluster) command(args ...string) (out []byte, err error) {
+	ctx, cancel := context.WithTimeout(pc.t.Context(), killTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, s.path("shearpin"), append(args, "--control", s.path("c.sock"))...)
+	cmd := exec.CommandContext(ctx, pc.path("shearpin"), append(args, "--control", pc.path("c.sock"))...)
 	out, err = cmd.Output()
 	var exit *exec.ExitError
 	if errors.As(err, &exit) {
@@ -292,8 +292,8 @@ type managerStatus struct {
 	} `json:"progress"`
 }
 
-func (s *site) status() (status managerStatus, err error) {
-	out, err := s.command("status", "--json")
+func (pc *processCluster) status() (status managerStatus, err error) {
+	out, err := pc.command("status", "--json")
 	if err == nil {
 		err = json.Unmarshal(out, &status)
 	}
@@ -301,56 +301,56 @@ func (s *site) status() (status managerStatus, err error) {
 }
 
 // moveTo makes the manager start a rebalance.
-func (s *site) moveTo(keep string) {
-	s.t.Helper()
-	_, err := s.command("rebalance", "--detach", "--keep", keep)
-	require.NoError(s.t, err)
+func (pc *processCluster) moveTo(keep string) {
+	pc.t.Helper()
+	_, err := pc.command("rebalance", "--detach", "--keep", keep)
+	require.NoError(pc.t, err)
 }
 
 // midway waits for a random moment of the running rebalance.
-func (s *site) midway() {
-	s.t.Helper()
-	moves := s.dice.IntN(vbuckets / 2)
-	s.eventually("vbuckets move", func() error {
-		status, err := s.status()
+func (pc *processCluster) midway() {
+	pc.t.Helper()
+	moves := pc.rng.IntN(vbuckets / 2)
+	pc.eventually("vbuckets move", func() error {
+		status, err := pc.status()
 		if err == nil && status.State != "idle" && status.Progress.MovesDone < moves {
 			err = fmt.Errorf("%d of %d moves", status.Progress.MovesDone, moves)
 		}
 		return err
 	})
-	realtime.Jitter(time.Duration(s.dice.Int64N(int64(200 * time.Millisecond))))
+	realtime.Jitter(time.Duration(pc.rng.Int64N(int64(200 * time.Millisecond))))
 }
 
 // idle waits until no rebalance runs, and the janitor finds nothing wrong.
-func (s *site) idle() {
-	s.t.Helper()
-	s.eventually("the manager is idle", func() error {
-		status, err := s.status()
+func (pc *processCluster) idle() {
+	pc.t.Helper()
+	pc.eventually("the manager is idle", func() error {
+		status, err := pc.status()
 		if err == nil && status.State != "idle" {
 			err = fmt.Errorf("it is %s", status.State)
 		}
 		return err
 	})
-	s.eventually("the janitor repairs", func() error {
-		_, err := s.command("janitor")
+	pc.eventually("the janitor repairs", func() error {
+		_, err := pc.command("janitor")
 		return err
 	})
 }
 
 // complete runs a rebalance to its end.
-func (s *site) complete(keep string) {
-	s.t.Helper()
-	_, err := s.command("rebalance", "--keep", keep)
-	require.NoError(s.t, err)
+func (pc *processCluster) complete(keep string) {
+	pc.t.Helper()
+	_, err := pc.command("rebalance", "--keep", keep)
+	require.NoError(pc.t, err)
 }
 
-func (s *site) tellLogs() {
-	for _, p := range append(s.nodes, s.manager) {
+func (pc *processCluster) dumpLogs() {
+	for _, p := range append(pc.nodes, pc.manager) {
 		if p == nil {
 			continue
 		}
 		text, _ := os.ReadFile(p.log.Name())
-		s.t.Logf("%s:\n%s", p.name, text[max(0, len(text)-20_000):])
+		pc.t.Logf("%s:\n%s", p.name, text[max(0, len(text)-20_000):])
 	}
 }
 
@@ -359,53 +359,53 @@ const (
 	firstThree = "n0,n1,n2"
 )
 
-// killed moves vbuckets back and forth, kills a process meanwhile, and checks that the cluster is intact
+// runWithKills moves vbuckets back and forth, kills a process meanwhile, and checks that the cluster is intact
 // afterwards.
-func (s *site) killed(t *testing.T, kill func(round int)) {
+func (pc *processCluster) runWithKills(t *testing.T, kill func(round int)) {
 	t.Helper()
-	s.complete(firstThree)
-	work := s.startDurableWriters()
+	pc.complete(firstThree)
+	work := pc.startDurableWriters()
 	for round := range *kills {
 		to, back := allFour, firstThree
 		if round%2 == 1 {
 			to, back = back, to
 		}
-		s.moveTo(to)
-		s.midway()
+		pc.moveTo(to)
+		pc.midway()
 		kill(round)
-		s.idle()
-		s.complete(back)
-		s.complete(to)
+		pc.idle()
+		pc.complete(back)
+		pc.complete(to)
 	}
 	acked := work.end()
-	s.idle()
-	s.requireDurable(work)
+	pc.idle()
+	pc.requireDurable(work)
 	t.Logf("%d kills, %d durable writes acknowledged, all there", *kills, acked)
 	assert.NotZero(t, acked)
 }
 
 // A manager that is killed at any moment recovers the true state when it restarts, and can continue.
 func TestAManagerIsKilled(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	s.killed(t, func(int) {
-		s.manager.kill()
-		s.manager.start()
+	pc := newProcessCluster(t)
+	pc.idle()
+	pc.runWithKills(t, func(int) {
+		pc.manager.kill()
+		pc.manager.start()
 	})
-	out, err := s.command("reports", "--json")
+	out, err := pc.command("reports", "--json")
 	require.NoError(t, err)
 	t.Logf("reports: %.300s", out)
 }
 
 // A node that is killed at any moment and comes back keeps every durable write, and the cluster is repaired.
 func TestANodeIsKilled(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	s.killed(t, func(int) {
-		n := s.nodes[s.dice.IntN(len(s.nodes))]
+	pc := newProcessCluster(t)
+	pc.idle()
+	pc.runWithKills(t, func(int) {
+		n := pc.nodes[pc.rng.IntN(len(pc.nodes))]
 		n.kill()
-		if s.dice.IntN(2) == 0 { // otherwise at once, before its absence is noticed
-			realtime.Hold(time.Duration(s.dice.Int64N(int64(3 * time.Second))))
+		if pc.rng.IntN(2) == 0 { // otherwise at once, before its absence is noticed
+			realtime.Hold(time.Duration(pc.rng.Int64N(int64(3 * time.Second))))
 		}
 		n.start()
 	})
@@ -414,31 +414,31 @@ func TestANodeIsKilled(t *testing.T) {
 // The bucket moves from two nodes to four and to three, a node dies, is failed over, comes back and is added again, and
 // another is suspended for a while during a rebalance.
 func TestNodesComeAndGo(t *testing.T) {
-	s := newSite(t)
-	s.idle()
-	s.complete("n0,n1")
-	work := s.startDurableWriters()
-	s.complete(allFour)
-	s.complete(firstThree)
+	pc := newProcessCluster(t)
+	pc.idle()
+	pc.complete("n0,n1")
+	work := pc.startDurableWriters()
+	pc.complete(allFour)
+	pc.complete(firstThree)
 
-	s.nodes[1].kill()
-	_, err := s.command("failover", "n1")
+	pc.nodes[1].kill()
+	_, err := pc.command("failover", "n1")
 	require.NoError(t, err)
-	s.complete("n0,n2")
-	s.nodes[1].start()
-	_, err = s.command("add-back", "n1")
+	pc.complete("n0,n2")
+	pc.nodes[1].start()
+	_, err = pc.command("add-back", "n1")
 	require.NoError(t, err)
-	s.complete(firstThree)
+	pc.complete(firstThree)
 
-	s.moveTo(allFour)
-	s.midway()
-	s.nodes[2].signal("STOP")
+	pc.moveTo(allFour)
+	pc.midway()
+	pc.nodes[2].signal("STOP")
 	realtime.Hold(*freeze)
-	s.nodes[2].signal("CONT")
-	s.idle()
-	s.complete(firstThree)
+	pc.nodes[2].signal("CONT")
+	pc.idle()
+	pc.complete(firstThree)
 	acked := work.end()
-	s.requireDurable(work)
+	pc.requireDurable(work)
 	t.Logf("%d durable writes acknowledged, all there", acked)
 	assert.NotZero(t, acked)
 }

@@ -12,21 +12,21 @@ import (
 
 // Engines scan what is on disk, so that a scan may miss what was just written. It finds everything if it is given the mutations that it must include.
 func TestAScanFindsWhatItHasToInclude(t *testing.T) {
-	s := newSite(t)
-	s.idle()
+	pc := newProcessCluster(t)
+	pc.idle()
 	var seeds []string
-	for _, n := range s.nodes {
+	for _, n := range pc.nodes {
 		seeds = append(seeds, n.addr)
 	}
 	cluster, err := gocb.Connect("couchbase://"+strings.Join(seeds, ","), gocb.ClusterOptions{
 		Username: user, Password: password,
-		TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: patience / 2, ConnectTimeout: patience / 2},
+		TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: testTimeout / 2, ConnectTimeout: testTimeout / 2},
 		AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 	})
 	require.NoError(t, err)
 	defer func() { _ = cluster.Close(nil) }()
 	bucket := cluster.Bucket(bucketName)
-	require.NoError(t, bucket.WaitUntilReady(patience/2, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(t, bucket.WaitUntilReady(testTimeout/2, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 	documents := bucket.DefaultCollection()
 
 	const count = 200
@@ -38,7 +38,7 @@ func TestAScanFindsWhatItHasToInclude(t *testing.T) {
 	}
 	found := func(kind gocb.ScanType, including *gocb.MutationState) int {
 		ids := map[string]bool{}
-		result, err := documents.Scan(kind, &gocb.ScanOptions{IDsOnly: true, ConsistentWith: including, Timeout: patience / 2})
+		result, err := documents.Scan(kind, &gocb.ScanOptions{IDsOnly: true, ConsistentWith: including, Timeout: testTimeout / 2})
 		require.NoError(t, err)
 		for item := result.Next(); item != nil; item = result.Next() {
 			ids[item.ID()] = true

@@ -24,7 +24,7 @@ var setsAgent = flag.String("sets.agent", "", "the shearpin of another release, 
 // some of the new replicas become active.
 func TestASetKeepsDurableWrites(t *testing.T) {
 	const vbuckets, documents = 64, 512
-	c := &turn{hosts: initHosts(newEmptySite(t), 4, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets), "auto_failover:", "#")}
+	c := &turn{hosts: initHosts(newEmptyCluster(t), 4, 1, "vbuckets: 1024", fmt.Sprint("vbuckets: ", vbuckets), "auto_failover:", "#")}
 	c.api = control.NewSocketClient(c.path("c.sock"))
 	defer c.api.Close()
 	if *setsAgent != "" {
@@ -148,7 +148,7 @@ func (t *turn) loseNode(node int) {
 func (t *turn) rebuildWithout(lost string, buckets ...string) {
 	t.must("auto-failover", "on", "--rebuild-after", "1s")
 	for _, name := range buckets {
-		t.awaitRebuild(name, lost, time.Now().Add(time.Duration(len(buckets))*killPatience))
+		t.awaitRebuild(name, lost, time.Now().Add(time.Duration(len(buckets))*killTimeout))
 	}
 	t.must("wait", "--idle")
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/kvclient"
 )
 
-// These rows of BenchmarkCosts have slow disks or links of their own, whatever the flags say.
+// These rows of BenchmarkCosts have slow disks or links of their own, regardless of the flags.
 
 // unlimited is a rate that slows nothing down, but that can be lowered later.
 const unlimited = math.MaxInt64
@@ -97,7 +97,7 @@ func (t *turn) share(slow slowness) map[string]float64 {
 	t.must("wait", "--healthy")
 	t.must("auto-failover", "on", "--after", "2s", "--rebuild-after", "1s")
 	t.engines[3].kill()
-	t.awaitRebuild("orders", t.engines[3].name, time.Now().Add(killPatience))
+	t.awaitRebuild("orders", t.engines[3].name, time.Now().Add(killTimeout))
 	t.must("wait", "--idle")
 	add("rebuild", t.lastReport())
 	return costs

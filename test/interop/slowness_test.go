@@ -27,56 +27,56 @@ var (
 	linkLoss  = flag.Float64("link.loss", 0, "the share of packets that are lost there, such as 0.005")
 )
 
-// slowness describes the disks and links of a site. Zero values mean no limit.
+// slowness describes the disks and links of a cluster. Zero values mean no limit.
 type slowness struct {
 	diskRate, linkRate int64
 	delay              time.Duration
 	loss               float64
 }
 
-// slowness returns the values of the flags, until [site.setSlowness] is called.
-func (s *site) slowness() slowness {
-	return *cmp.Or(s.slow.Load(), &slowness{*diskRate, *linkRate, *linkDelay, *linkLoss})
+// slowness returns the values of the flags, until [processCluster.setSlowness] is called.
+func (pc *processCluster) slowness() slowness {
+	return *cmp.Or(pc.slow.Load(), &slowness{*diskRate, *linkRate, *linkDelay, *linkLoss})
 }
 
 // setSlowness takes effect at once. But only disks and links that were slow when their node was created can be slowed down.
-func (s *site) setSlowness(slow slowness) {
-	s.slow.Store(&slow)
-	require.NoError(s.t, os.WriteFile(s.path("disk-rate.new"), fmt.Append(nil, slow.diskRate), 0o600))
-	require.NoError(s.t, os.Rename(s.path("disk-rate.new"), s.path("disk-rate")))
+func (pc *processCluster) setSlowness(slow slowness) {
+	pc.slow.Store(&slow)
+	require.NoError(pc.t, os.WriteFile(pc.path("disk-rate.new"), fmt.Append(nil, slow.diskRate), 0o600))
+	require.NoError(pc.t, os.Rename(pc.path("disk-rate.new"), pc.path("disk-rate")))
 }
 
 var slowDiskLibrary = sync.OnceValues(func() (string, error) {
 	path := filepath.Join(scratch, "slow_disk.so")
-	if said, err := exec.Command("cc", "-shared", "-fPIC", "-o", path, "testdata/slow_disk.c").CombinedOutput(); err != nil {
-		return "", fmt.Errorf("%w: %s", err, said)
+	if output, err := exec.Command("cc", "-shared", "-fPIC", "-o", path, "testdata/slow_disk.c").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%w: %s", err, output)
 	}
 	return path, nil
 })
 
 // slowDisk returns the environment that slows down an engine's disk, if disks are slow.
-func (s *site) slowDisk() []string {
-	if s.slowness().diskRate == 0 {
+func (pc *processCluster) slowDisk() []string {
+	if pc.slowness().diskRate == 0 {
 		return nil
 	}
-	needs.That(s.t, *engine != "", "-engine for a slow disk") // the embedded node doesn't use the C library
-	needs.Program(s.t, "cc")
+	needs.That(pc.t, *engine != "", "-engine for a slow disk") // the embedded node doesn't use the C library
+	needs.Program(pc.t, "cc")
 	library, err := slowDiskLibrary()
-	require.NoError(s.t, err)
-	s.setSlowness(s.slowness())
-	return []string{"LD_PRELOAD=" + library, "SLOW_DISK_RATE=" + s.path("disk-rate")}
+	require.NoError(pc.t, err)
+	pc.setSlowness(pc.slowness())
+	return []string{"LD_PRELOAD=" + library, "SLOW_DISK_RATE=" + pc.path("disk-rate")}
 }
 
 // slowLink returns where a process must listen to be reached at addr. If links are slow, that is behind a link, which is also returned.
-func (s *site) slowLink(addr string) (listen string, l *link) {
-	if slow := s.slowness(); slow.linkRate == 0 && slow.delay == 0 && slow.loss == 0 {
+func (pc *processCluster) slowLink(addr string) (listen string, l *link) {
+	if slow := pc.slowness(); slow.linkRate == 0 && slow.delay == 0 && slow.loss == 0 {
 		return addr, nil
 	}
 	host, _, _ := net.SplitHostPort(addr)
-	listen = net.JoinHostPort(host, freePort(s.t))
-	l = newLinkAt(s.t, addr, listen)
+	listen = net.JoinHostPort(host, freePort(pc.t))
+	l = newLinkAt(pc.t, addr, listen)
 	l.refuse() // until the process starts
-	l.in.slowness, l.out.slowness = s.slowness, s.slowness
+	l.in.slowness, l.out.slowness = pc.slowness, pc.slowness
 	return listen, l
 }
 

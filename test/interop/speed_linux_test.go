@@ -29,12 +29,12 @@ const (
 // BenchmarkNodeBesideEngine measures the embedded node, as a process with a disk. If -engine names a real engine, gocb
 // uses them in turns. It then reports the node's throughput and CPU per operation relative to the engine: 2 means twice as many operations, or twice the CPU.
 func BenchmarkNodeBesideEngine(b *testing.B) {
-	s := &site{t: b, dir: b.TempDir()}
-	s.build()
-	ours := s.contestant("node", s.embedded)
+	pc := &processCluster{t: b, dir: b.TempDir()}
+	pc.build()
+	ours := pc.contestant("node", pc.embeddedNode)
 	var theirs *contestant
 	if *engine != "" {
-		theirs = s.contestant("engine", s.node)
+		theirs = pc.contestant("engine", pc.node)
 	}
 
 	value := map[string]string{"text": string(bytes.Repeat([]byte("x"), 200))}
@@ -56,7 +56,7 @@ func BenchmarkNodeBesideEngine(b *testing.B) {
 		}},
 	} {
 		b.Run(work.name, func(b *testing.B) {
-			var node, reference pace
+			var node, reference throughput
 			for b.Loop() {
 				for range speedRounds {
 					node.add(ours.run(b, work.act))
@@ -75,15 +75,15 @@ func BenchmarkNodeBesideEngine(b *testing.B) {
 	}
 }
 
-// pace is how many operations a node did, and the CPU ticks that they took it.
-type pace struct{ operations, ticks int64 }
+// throughput is how many operations a node did, and the CPU ticks that they took it.
+type throughput struct{ operations, ticks int64 }
 
-func (p *pace) add(more pace) {
-	p.operations += more.operations
-	p.ticks += more.ticks
+func (tp *throughput) add(more throughput) {
+	tp.operations += more.operations
+	tp.ticks += more.ticks
 }
 
-func (p *pace) cost() float64 { return float64(p.ticks) / float64(p.operations) }
+func (tp *throughput) cost() float64 { return float64(tp.ticks) / float64(tp.operations) }
 
 // contestant is one node that has all of a bucket, and a client.
 type contestant struct {
@@ -91,31 +91,31 @@ type contestant struct {
 	collection *gocb.Collection
 }
 
-func (s *site) contestant(name string, begin func(name, addr string) *process) *contestant {
-	addr := freeAddress(s.t)
+func (pc *processCluster) contestant(name string, begin func(name, addr string) *process) *contestant {
+	addr := freeAddress(pc.t)
 	node := begin(name, addr)
 	node.start()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(pc.t.Context(), testTimeout)
 	defer cancel()
 	cluster, err := rebalance.Open(ctx, rebalance.Config{
 		Credentials: kv.Credentials{User: user, Password: password}, Log: slog.New(slog.DiscardHandler),
 		Nodes: []rebalance.Node{{Name: name, Addr: addr}},
 	})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = cluster.Close(context.Background()) })
-	require.NoError(s.t, cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: bucketName, VBuckets: vbuckets}))
+	require.NoError(pc.t, err)
+	pc.t.Cleanup(func() { _ = cluster.Close(context.Background()) })
+	require.NoError(pc.t, cluster.CreateBucket(ctx, rebalance.BucketConfig{Name: bucketName, VBuckets: vbuckets}))
 	client, err := gocb.Connect("couchbase://"+addr, gocb.ClusterOptions{
 		Username: user, Password: password, AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 	})
-	require.NoError(s.t, err)
-	s.t.Cleanup(func() { _ = client.Close(nil) })
+	require.NoError(pc.t, err)
+	pc.t.Cleanup(func() { _ = client.Close(nil) })
 	bucket := client.Bucket(bucketName)
-	require.NoError(s.t, bucket.WaitUntilReady(patience, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
+	require.NoError(pc.t, bucket.WaitUntilReady(testTimeout, &gocb.WaitUntilReadyOptions{ServiceTypes: []gocb.ServiceType{gocb.ServiceTypeKeyValue}}))
 	return &contestant{node, bucket.DefaultCollection()}
 }
 
 // run lets all clients work for a while.
-func (c *contestant) run(b *testing.B, act func(c *gocb.Collection, key string) error) (p pace) {
+func (c *contestant) run(b *testing.B, act func(c *gocb.Collection, key string) error) (tp throughput) {
 	var done atomic.Int64
 	before, end := c.process.ticks(b), time.Now().Add(speedTime)
 	var clients sync.WaitGroup
@@ -131,7 +131,7 @@ func (c *contestant) run(b *testing.B, act func(c *gocb.Collection, key string) 
 		})
 	}
 	clients.Wait()
-	return pace{done.Load(), c.process.ticks(b) - before}
+	return throughput{done.Load(), c.process.ticks(b) - before}
 }
 
 // pid is the program's process ID. The shell around it has only one child.

@@ -41,7 +41,7 @@ func TestTheSDKWritesThroughRebalancesByTLS(t *testing.T) {
 		c.Management.TLS = server
 	}, func(o *kvnode.Options) { o.TLS = server })
 	security := gocb.SecurityConfig{TLSRootCAs: trusted}
-	require.NoError(t, w.connectBy("couchbases", security).WaitUntilReady(patience/4, nil))
+	require.NoError(t, w.connectBy("couchbases", security).WaitUntilReady(testTimeout/4, nil))
 	c := w.sdkBy("couchbases", security)
 	written := w.writeThroughRebalances(c)
 	w.requireWritten(c, written)

@@ -13,13 +13,13 @@ import (
 // its position, and every version seen. It records all protocol violations of the producer.
 type tracker struct {
 	mu    sync.Mutex
-	vbs   [vbuckets]tracked
+	vbs   [vbuckets]trackedVBucket
 	wrong []string
-	// news is signalled when a message arrives. Its capacity is 1.
-	news chan struct{}
+	// events is signalled when a message arrives. Its capacity is 1.
+	events chan struct{}
 }
 
-type tracked struct {
+type trackedVBucket struct {
 	log                []entry
 	high               uint64
 	snapStart, snapEnd uint64
@@ -39,7 +39,7 @@ type seenVersion struct {
 	version
 }
 
-func newTracker() *tracker { return &tracker{news: make(chan struct{}, 1)} }
+func newTracker() *tracker { return &tracker{events: make(chan struct{}, 1)} }
 
 // resumption is the position in a STREAM_REQ.
 type resumption struct{ uuid, start, snapStart, snapEnd uint64 }
@@ -59,8 +59,8 @@ func (k *tracker) resume(vb uint16) resumption {
 	return r
 }
 
-// opened handles the answer to a STREAM_REQ. Its failover log must continue ours.
-func (k *tracker) opened(vb uint16, log []entry) {
+// handleOpened handles the answer to a STREAM_REQ. Its failover log must continue ours.
+func (k *tracker) handleOpened(vb uint16, log []entry) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	v := &k.vbs[vb]
@@ -92,7 +92,7 @@ func (k *tracker) rollback(vb uint16, seqno uint64) {
 	v.seen = slices.DeleteFunc(v.seen, func(s seenVersion) bool { return later(s.seqno) })
 	v.log = slices.DeleteFunc(v.log, func(e entry) bool { return later(e.seqno) })
 	v.high, v.snapStart, v.snapEnd = to, to, to
-	k.tell()
+	k.notify()
 }
 
 func (k *tracker) marker(vb uint16, start, end uint64) {
@@ -117,11 +117,11 @@ func (k *tracker) document(vb uint16, key string, seen version) {
 	k.goOn(vb, seen.seqno)
 	v.seen = append(v.seen, seenVersion{key, seen})
 	k.mu.Unlock()
-	k.tell()
+	k.notify()
 }
 
-// advanced handles a seqno without a document: a durable write that is undecided or was aborted.
-func (k *tracker) advanced(vb uint16, seqno uint64) {
+// handleAdvanced handles a seqno without a document: a durable write that is undecided or was aborted.
+func (k *tracker) handleAdvanced(vb uint16, seqno uint64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.goOn(vb, seqno)
@@ -151,7 +151,7 @@ func (k *tracker) sayf(format string, args ...any) {
 }
 
 // newest returns the newest version seen of each key.
-func (v *tracked) newest() versions {
+func (v *trackedVBucket) newest() versions {
 	all := versions{}
 	for _, s := range v.seen {
 		all[s.key] = s.version
@@ -172,10 +172,10 @@ func (k *tracker) differing(truth []versions) int {
 	return -1
 }
 
-// tell wakes the waiter, so that it checks again.
-func (k *tracker) tell() {
+// notify wakes the waiter, so that it checks again.
+func (k *tracker) notify() {
 	select {
-	case k.news <- struct{}{}:
+	case k.events <- struct{}{}:
 	default:
 	}
 }
@@ -184,10 +184,10 @@ func (k *tracker) tell() {
 // and rollbacks that took.
 func (w *world) requireSeen(k *tracker) (streams, rollbacks int) {
 	w.t.Helper()
-	truth := w.truth()
+	truth := w.activeVersions()
 	for vb := k.differing(truth); vb >= 0; vb = k.differing(truth) {
 		select {
-		case <-k.news:
+		case <-k.events:
 		case <-w.ctx.Done():
 			k.mu.Lock()
 			defer k.mu.Unlock()

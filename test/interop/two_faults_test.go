@@ -30,8 +30,8 @@ var (
 	betweenFaults = flag.Int64("pairs.writes", 300, "how many writes are acknowledged between two faults")
 )
 
-// exposed is a node that all faults can happen to.
-type exposed struct {
+// exposedNode is a node that all faults can happen to.
+type exposedNode struct {
 	*process
 	// engine is the node's own address; addr leads over the link.
 	engine, admin string
@@ -44,50 +44,50 @@ type exposed struct {
 type trouble struct {
 	name string
 	// prepare is called some writes before begin.
-	prepare, begin, end func(n *exposed)
+	prepare, begin, end func(n *exposedNode)
 }
 
 // killed has its last writes in memory only, as after any write of the level majority.
 var (
-	killed = trouble{"kill", (*exposed).stopDisk, (*exposed).die, (*exposed).live}
-	frozen = trouble{"freeze", func(*exposed) {}, func(n *exposed) { n.signal("STOP") }, func(n *exposed) { n.signal("CONT") }}
-	older  = trouble{"old files", (*exposed).copyFiles, (*exposed).restartWithOldFiles, nil}
-	cut    = trouble{"cut link", func(*exposed) {}, func(n *exposed) { n.link.hang() }, func(n *exposed) { n.link.release() }}
+	killed = trouble{"kill", (*exposedNode).stopDisk, (*exposedNode).die, (*exposedNode).live}
+	frozen = trouble{"freeze", func(*exposedNode) {}, func(n *exposedNode) { n.signal("STOP") }, func(n *exposedNode) { n.signal("CONT") }}
+	older  = trouble{"old files", (*exposedNode).copyFiles, (*exposedNode).restartWithOldFiles, nil}
+	cut    = trouble{"cut link", func(*exposedNode) {}, func(n *exposedNode) { n.link.hang() }, func(n *exposedNode) { n.link.release() }}
 )
 
 var troubles = []trouble{killed, frozen, older, cut}
 
-// newExposedSite has four nodes that all hold the bucket.
-func newExposedSite(t *testing.T, replicas int) (*site, []*exposed) {
+// newExposedCluster has four nodes that all hold the bucket.
+func newExposedCluster(t *testing.T, replicas int) (*processCluster, []*exposedNode) {
 	t.Helper()
-	s := newEmptySite(t)
-	var nodes []*exposed
+	pc := newEmptyCluster(t)
+	var nodes []*exposedNode
 	for i := range 4 {
-		name, n := fmt.Sprintf("n%d", i), &exposed{engine: freeAddress(t)}
+		name, n := fmt.Sprintf("n%d", i), &exposedNode{engine: freeAddress(t)}
 		if *engine == "" {
 			n.admin = freeAddress(t)
-			n.process = s.shearpin(name, "kvnode", "--listen", n.engine, "--name", name, "--data", s.path(name), "--user", user, "--on-demand", "--admin", n.admin)
+			n.process = pc.shearpin(name, "kvnode", "--listen", n.engine, "--name", name, "--data", pc.path(name), "--user", user, "--on-demand", "--admin", n.admin)
 		} else {
-			n.process = s.node(name, n.engine)
+			n.process = pc.node(name, n.engine)
 		}
 		n.link = newLink(t, n.engine)
 		n.addr = n.link.addr
 		n.start()
-		s.nodes, nodes = append(s.nodes, n.process), append(nodes, n)
+		pc.nodes, nodes = append(pc.nodes, n.process), append(nodes, n)
 	}
-	s.manage(user, fmt.Sprintf("limits: {frozen: 2s}\nbuckets: [{name: %s, vbuckets: %d, replicas: %d}]\n", bucketName, vbuckets, replicas))
-	s.idle()
-	return s, nodes
+	pc.manage(user, fmt.Sprintf("limits: {frozen: 2s}\nbuckets: [{name: %s, vbuckets: %d, replicas: %d}]\n", bucketName, vbuckets, replicas))
+	pc.idle()
+	return pc, nodes
 }
 
 // direct is the node without its link.
-func (n *exposed) direct() kv.Endpoint {
+func (n *exposedNode) direct() kv.Endpoint {
 	return kv.Endpoint{Node: n.name, Addr: n.engine, Credentials: kv.Credentials{User: user, Password: password}}
 }
 
 // stopDisk stops persistence until the process ends, so that new writes stay in memory.
-func (n *exposed) stopDisk() {
-	t := n.site.t
+func (n *exposedNode) stopDisk() {
+	t := n.cluster.t
 	t.Helper()
 	if *engine != "" {
 		stopPersistence(t, n.direct())
@@ -119,36 +119,36 @@ func stopPersistence(t testing.TB, at kv.Endpoint) {
 	require.NoError(t, client.Close())
 }
 
-func (n *exposed) die() {
+func (n *exposedNode) die() {
 	n.kill()
 	n.link.refuse()
 }
 
-func (n *exposed) live() {
+func (n *exposedNode) live() {
 	n.start()
 	n.link.accept()
 }
 
 // copyFiles keeps the files as they are now. A process that does not run changes none.
-func (n *exposed) copyFiles() {
-	n.older = n.site.path(n.name + "-older")
+func (n *exposedNode) copyFiles() {
+	n.older = n.cluster.path(n.name + "-older")
 	n.signal("STOP")
-	n.site.eventually(n.name+" is stopped", func() error { return n.stopped() })
-	require.NoError(n.site.t, os.CopyFS(n.older, os.DirFS(n.site.path(n.name))))
+	n.cluster.eventually(n.name+" is stopped", func() error { return n.checkStopped() })
+	require.NoError(n.cluster.t, os.CopyFS(n.older, os.DirFS(n.cluster.path(n.name))))
 	n.signal("CONT")
 }
 
-func (n *exposed) restartWithOldFiles() {
-	t := n.site.t
+func (n *exposedNode) restartWithOldFiles() {
+	t := n.cluster.t
 	n.die()
-	require.NoError(t, os.RemoveAll(n.site.path(n.name)))
-	require.NoError(t, os.Rename(n.older, n.site.path(n.name)))
+	require.NoError(t, os.RemoveAll(n.cluster.path(n.name)))
+	require.NoError(t, os.Rename(n.older, n.cluster.path(n.name)))
 	n.live()
 }
 
-// stopped returns an error while the node answers.
-func (n *exposed) stopped() error {
-	conn, err := (&net.Dialer{}).DialContext(n.site.t.Context(), "tcp", n.engine)
+// checkStopped returns an error while the node answers.
+func (n *exposedNode) checkStopped() error {
+	conn, err := (&net.Dialer{}).DialContext(n.cluster.t.Context(), "tcp", n.engine)
 	if err != nil {
 		return err
 	}
@@ -166,9 +166,9 @@ func (n *exposed) stopped() error {
 	return nil
 }
 
-// struck is a node in trouble.
-type struck struct {
-	node *exposed
+// faultedNode is a node in trouble.
+type faultedNode struct {
+	node *exposedNode
 	by   trouble
 }
 
@@ -183,51 +183,51 @@ type outcome struct {
 }
 
 // strike injects a series of faults into nodes under writes, and then follows the advice of status.
-func (s *site) strike(nodes []*exposed, what ...struck) *outcome {
-	s.t.Helper()
-	work := s.startVBucketWriters(gocb.DurabilityLevel(*pairsLevel))
-	work.more(s, 10*vbuckets)
-	for _, is := range what {
-		is.by.prepare(is.node)
+func (pc *processCluster) strike(nodes []*exposedNode, what ...faultedNode) *outcome {
+	pc.t.Helper()
+	work := pc.startVBucketWriters(gocb.DurabilityLevel(*pairsLevel))
+	work.more(pc, 10*vbuckets)
+	for _, faulted := range what {
+		faulted.by.prepare(faulted.node)
 	}
 	result := &outcome{}
-	for _, is := range what {
-		work.more(s, *betweenFaults)
+	for _, faulted := range what {
+		work.more(pc, *betweenFaults)
 		result.struck = append(result.struck, time.Now())
-		is.by.begin(is.node)
+		faulted.by.begin(faulted.node)
 	}
-	o := newOperator(s, nodes, what)
+	o := newOperator(pc, nodes, what)
 	o.followAdvice()
 	work.end()
 	result.acked, result.operator = work.acks.Load(), o
-	result.lost, result.unserved = work.check(s)
+	result.lost, result.unserved = work.check(pc)
 	slices.Sort(result.unserved)
 	for _, vb := range result.unserved[:min(1, len(result.unserved))] {
-		why, err := s.command("explain", bucketName, strconv.Itoa(int(vb)))
-		s.t.Logf("%s%v", why, err)
+		why, err := pc.command("explain", bucketName, strconv.Itoa(int(vb)))
+		pc.t.Logf("%s%v", why, err)
 	}
-	s.t.Log("RESULT: ", result)
-	s.requireOneActive(nodes)
+	pc.t.Log("RESULT: ", result)
+	pc.requireOneActive(nodes)
 	return result
 }
 
 // requireOneActive asks all nodes that run for their actives.
-func (s *site) requireOneActive(nodes []*exposed) {
-	s.t.Helper()
-	s.eventually("no vbucket has two actives", func() error {
+func (pc *processCluster) requireOneActive(nodes []*exposedNode) {
+	pc.t.Helper()
+	pc.eventually("no vbucket has two actives", func() error {
 		actives := map[uint16]string{}
 		for _, n := range nodes {
 			if n.cmd == nil {
 				continue
 			}
-			client, err := kv.Connect(s.t.Context(), n.direct(), bucketName)
+			client, err := kv.Connect(pc.t.Context(), n.direct(), bucketName)
 			if errors.Is(err, mcbp.StatusKeyNotFound) { // it was failed over, and has had no bucket since its restart
 				continue
 			}
 			if err != nil {
 				return err
 			}
-			infos, err := client.VBucketStates(s.t.Context())
+			infos, err := client.VBucketStates(pc.t.Context())
 			_ = client.Close()
 			if errors.Is(err, mcbp.StatusConfigOnly) { // it only has the map for clients
 				continue
@@ -249,8 +249,8 @@ func (s *site) requireOneActive(nodes []*exposed) {
 	})
 }
 
-// unnamed returns the vbuckets that lost writes without a warning before clients were admitted again.
-func (o *outcome) unnamed() (vbs []uint16) {
+// unreportedLosses returns the vbuckets that lost writes without a warning before clients were admitted again.
+func (o *outcome) unreportedLosses() (vbs []uint16) {
 	for vb, lost := range o.lost {
 		if !slices.ContainsFunc(o.operator.warned[vb], func(w warning) bool {
 			return (lost.next.IsZero() || !w.given.After(lost.next)) && o.covers(w, lost)
@@ -281,17 +281,17 @@ func (o *outcome) String() string {
 		writes += lost.count
 	}
 	unnamed := ""
-	for _, vb := range o.unnamed() {
+	for _, vb := range o.unreportedLosses() {
 		unnamed += fmt.Sprintf("; vb %d lost %v, warned of %v", vb, o.lost[vb], o.operator.warned[vb])
 	}
 	return fmt.Sprintf("%d writes acknowledged, %d of them lost in %d vbuckets, %d of these not named%s; %d vbuckets not served %v; %s",
-		o.acked, writes, len(o.lost), len(o.unnamed()), unnamed, len(o.unserved), o.unserved, strings.Join(o.operator.did, "; "))
+		o.acked, writes, len(o.lost), len(o.unreportedLosses()), unnamed, len(o.unserved), o.unserved, strings.Join(o.operator.did, "; "))
 }
 
 // require fails the test for writes that were lost without a warning, and for vbuckets that advice has left without an active.
 func (o *outcome) require(t *testing.T) {
 	t.Helper()
-	assert.Empty(t, o.unnamed(), "acknowledged durable writes are lost, and nobody was told before")
+	assert.Empty(t, o.unreportedLosses(), "acknowledged durable writes are lost, and nobody was told before")
 	assert.Empty(t, o.unserved, "status advises nothing more, but clients can't use these vbuckets")
 }
 
@@ -305,25 +305,25 @@ func TestTwoFaultsInARow(t *testing.T) {
 					continue
 				}
 				t.Run(fmt.Sprintf("%s, then %s, replicas %d", first.name, second.name, replicas), func(t *testing.T) {
-					s, nodes := newExposedSite(t, replicas)
-					s.strike(nodes, struck{nodes[0], first}, struck{nodes[1], second}).require(t)
+					pc, nodes := newExposedCluster(t, replicas)
+					pc.strike(nodes, faultedNode{nodes[0], first}, faultedNode{nodes[1], second}).require(t)
 				})
 			}
 		}
 	}
 	if *allPairs {
 		t.Run("the copy that returns first has missed what the two others acknowledged", func(t *testing.T) {
-			s, nodes := newExposedSite(t, 2)
-			s.strike(nodes, struck{nodes[2], killed}, struck{nodes[0], killed}, struck{nodes[1], killed}).require(t)
+			pc, nodes := newExposedCluster(t, 2)
+			pc.strike(nodes, faultedNode{nodes[2], killed}, faultedNode{nodes[0], killed}, faultedNode{nodes[1], killed}).require(t)
 		})
 	}
 }
 
 // One of two copies is frozen, and the other is killed and comes back with less data. Then only the frozen one has everything.
 func TestTheOnlyReachableCopyHasLostWrites(t *testing.T) {
-	restarted := trouble{"restart", killed.prepare, func(n *exposed) { n.die(); n.live() }, nil}
-	s, nodes := newExposedSite(t, 1)
-	s.strike(nodes, struck{nodes[1], frozen}, struck{nodes[0], restarted}).require(t)
+	restarted := trouble{"restart", killed.prepare, func(n *exposedNode) { n.die(); n.live() }, nil}
+	pc, nodes := newExposedCluster(t, 1)
+	pc.strike(nodes, faultedNode{nodes[1], frozen}, faultedNode{nodes[0], restarted}).require(t)
 }
 
 func decoded[T any](t testing.TB, text []byte) (value T) {

@@ -21,11 +21,11 @@ type vbucketWriters struct {
 	all         sync.WaitGroup
 	acks        atomic.Int64
 	// documents are those of each vbucket, in the order in which they were begun.
-	documents [vbuckets][]*written
+	documents [vbuckets][]*writtenDoc
 }
 
-// written is a document whose value was 1, 2, 3 and so on. After a write whose outcome is unknown, the next document takes over.
-type written struct {
+// writtenDoc is a document whose value was 1, 2, 3 and so on. After a write whose outcome is unknown, the next document takes over.
+type writtenDoc struct {
 	key string
 	// cas is that of the last acknowledged value. Documents are never overwritten, because that would hide a loss.
 	cas gocb.Cas
@@ -36,20 +36,20 @@ type written struct {
 // writeEvery leaves some of the machine to the nodes.
 const writeEvery = 20 * time.Millisecond
 
-func (s *site) startVBucketWriters(level gocb.DurabilityLevel) *vbucketWriters {
-	s.t.Helper()
+func (pc *processCluster) startVBucketWriters(level gocb.DurabilityLevel) *vbucketWriters {
+	pc.t.Helper()
 	w := &vbucketWriters{level: level, stop: make(chan struct{})}
 	const soon = 2 * time.Second
 	clients := map[string]*gocb.Collection{}
-	for vb, chain := range s.chains() {
+	for vb, chain := range pc.chains() {
 		name := strings.Join(chain, " ")
 		if clients[name] == nil {
-			clients[name] = s.connect(gocb.TimeoutsConfig{KVTimeout: soon, KVDurableTimeout: soon, ConnectTimeout: patience}).DefaultCollection()
+			clients[name] = pc.connect(gocb.TimeoutsConfig{KVTimeout: soon, KVDurableTimeout: soon, ConnectTimeout: testTimeout}).DefaultCollection()
 		}
 		w.collections[vb] = clients[name]
 	}
-	over := s.t.Context().Done()
-	s.t.Cleanup(w.all.Wait)
+	over := pc.t.Context().Done()
+	pc.t.Cleanup(w.all.Wait)
 	for vb := range w.documents {
 		w.all.Go(func() { w.write(uint16(vb), over) })
 	}
@@ -60,7 +60,7 @@ func (w *vbucketWriters) write(vb uint16, over <-chan struct{}) {
 	ticker := time.NewTicker(writeEvery)
 	defer ticker.Stop()
 	name := 0
-	var document *written
+	var document *writtenDoc
 	for {
 		select {
 		case <-w.stop:
@@ -70,7 +70,7 @@ func (w *vbucketWriters) write(vb uint16, over <-chan struct{}) {
 		case <-ticker.C:
 		}
 		if document == nil {
-			document = &written{key: keyIn(vb, &name)}
+			document = &writtenDoc{key: keyIn(vb, &name)}
 			w.documents[vb] = append(w.documents[vb], document)
 		}
 		if err := w.writeNext(vb, document); err != nil {
@@ -82,15 +82,15 @@ func (w *vbucketWriters) write(vb uint16, over <-chan struct{}) {
 	}
 }
 
-func (w *vbucketWriters) writeNext(vb uint16, document *written) (err error) {
-	var is *gocb.MutationResult
+func (w *vbucketWriters) writeNext(vb uint16, document *writtenDoc) (err error) {
+	var result *gocb.MutationResult
 	if len(document.acked) == 0 {
-		is, err = w.collections[vb].Insert(document.key, 1, &gocb.InsertOptions{DurabilityLevel: w.level})
+		result, err = w.collections[vb].Insert(document.key, 1, &gocb.InsertOptions{DurabilityLevel: w.level})
 	} else {
-		is, err = w.collections[vb].Replace(document.key, len(document.acked)+1, &gocb.ReplaceOptions{DurabilityLevel: w.level, Cas: document.cas})
+		result, err = w.collections[vb].Replace(document.key, len(document.acked)+1, &gocb.ReplaceOptions{DurabilityLevel: w.level, Cas: document.cas})
 	}
 	if err == nil {
-		document.cas = is.Cas()
+		document.cas = result.Cas()
 	}
 	return err
 }
@@ -106,10 +106,10 @@ func keyIn(vb uint16, name *int) string {
 }
 
 // more waits for that many more acknowledged writes.
-func (w *vbucketWriters) more(s *site, count int64) {
-	s.t.Helper()
+func (w *vbucketWriters) more(pc *processCluster, count int64) {
+	pc.t.Helper()
 	want := w.acks.Load() + count
-	s.eventually("clients write", func() error {
+	pc.eventually("clients write", func() error {
 		if n := w.acks.Load(); n < want {
 			return fmt.Errorf("%d of %d writes", n, want)
 		}
@@ -127,48 +127,48 @@ type lostWrites struct {
 	count int
 	// first and last are when the first and the last of them were acknowledged.
 	first, last time.Time
-	// next is when the first write after them was acknowledged, zero if there was none: then clients had been let in.
+	// next is when the first write after them was acknowledged, zero if there was none: then clients had been admitted.
 	next time.Time
 }
 
 // check reads everything back. Vbuckets that cannot be read are unserved.
-func (w *vbucketWriters) check(s *site) (lost map[uint16]lostWrites, unserved []uint16) {
-	s.t.Helper()
+func (w *vbucketWriters) check(pc *processCluster) (lost map[uint16]lostWrites, unserved []uint16) {
+	pc.t.Helper()
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	lost = map[uint16]lostWrites{}
 	for vb, documents := range w.documents {
 		all.Go(func() {
-			var is lostWrites
+			var current lostWrites
 			for _, document := range documents {
 				value, err := read(w.collections[vb], document.key)
 				if err != nil {
-					s.t.Logf("reading %s in vb %d: %v", document.key, vb, err)
+					pc.t.Logf("reading %s in vb %d: %v", document.key, vb, err)
 					mu.Lock()
 					unserved = append(unserved, uint16(vb))
 					mu.Unlock()
 					return
 				}
 				if value < len(document.acked) {
-					if first := document.acked[value]; is.count == 0 || first.Before(is.first) {
-						is.first = first
+					if first := document.acked[value]; current.count == 0 || first.Before(current.first) {
+						current.first = first
 					}
-					if last := document.acked[len(document.acked)-1]; last.After(is.last) {
-						is.last = last
+					if last := document.acked[len(document.acked)-1]; last.After(current.last) {
+						current.last = last
 					}
-					is.count += len(document.acked) - value
+					current.count += len(document.acked) - value
 				}
 			}
 			for _, document := range documents {
 				for _, at := range document.acked {
-					if at.After(is.last) && (is.next.IsZero() || at.Before(is.next)) {
-						is.next = at
+					if at.After(current.last) && (current.next.IsZero() || at.Before(current.next)) {
+						current.next = at
 					}
 				}
 			}
-			if is.count > 0 {
+			if current.count > 0 {
 				mu.Lock()
-				lost[uint16(vb)] = is
+				lost[uint16(vb)] = current
 				mu.Unlock()
 			}
 		})
@@ -179,7 +179,7 @@ func (w *vbucketWriters) check(s *site) (lost map[uint16]lostWrites, unserved []
 
 // read returns a document's value, 0 if there is none.
 func read(from *gocb.Collection, key string) (value int, err error) {
-	r, err := from.Get(key, &gocb.GetOptions{Timeout: patience / 4})
+	r, err := from.Get(key, &gocb.GetOptions{Timeout: testTimeout / 4})
 	if errors.Is(err, gocb.ErrDocumentNotFound) {
 		return 0, nil
 	}

@@ -30,7 +30,7 @@ type mixedHosts struct {
 // startMixedHosts starts three members with one engine, and the spare machine n3 with another.
 func startMixedHosts(t *testing.T, members, spare string) *mixedHosts {
 	needs.That(t, members != "" && spare != "", "-engine and -engine.older")
-	h := &mixedHosts{hosts: initHosts(newEmptySite(t), 4, 1,
+	h := &mixedHosts{hosts: initHosts(newEmptyCluster(t), 4, 1,
 		"vbuckets: 1024", "vbuckets: 12\n    eviction: full_eviction\n    copy: files", // only 8.0 can copy files, so plans depend on versions
 		"replicas: 1", "replicas: 2", "auto_failover:", "# auto_failover:", `- {name: "n3"`, "#",
 	)}
@@ -105,10 +105,10 @@ func (h *mixedHosts) replaceEngine(node int, program string) {
 
 // terminate stops a process cleanly.
 func (p *process) terminate() {
-	t := p.site.t
+	t := p.cluster.t
 	program := "/proc/" + p.pid(t) + "/exe" // a process that has exited has none, even before its shell collects it
 	p.signal("TERM")
-	p.site.eventually(p.name+" has exited", func() error {
+	p.cluster.eventually(p.name+" has exited", func() error {
 		if _, err := os.Readlink(program); !errors.Is(err, os.ErrNotExist) {
 			return cmp.Or(err, errors.New("it is still running"))
 		}

@@ -111,7 +111,7 @@ func (t *turn) size() map[string]float64 {
 		ticks := time.NewTicker(100 * time.Millisecond)
 		defer ticks.Stop()
 		for ; !strings.Contains(t.read("manager.log"), `"failover_complete"`); <-ticks.C {
-			require.Less(t.t, time.Since(began), 2*killPatience, "the failover is not complete")
+			require.Less(t.t, time.Since(began), 2*killTimeout, "the failover is not complete")
 		}
 		costs["failover-s"] = (time.Since(began) - after).Seconds()
 	})
@@ -163,7 +163,7 @@ func (t *turn) faults() map[string]float64 {
 			if shown(status) {
 				return time.Since(began).Seconds()
 			}
-			require.Less(t.t, time.Since(began), killPatience, "the fault doesn't show")
+			require.Less(t.t, time.Since(began), killTimeout, "the fault doesn't show")
 		}
 	}
 	outOfSync := func(s control.Status) bool { return s.Buckets[0].Map.OutOfSync > 0 }

@@ -26,8 +26,8 @@ const (
 	vbuckets   = 64
 	user       = daemon.User
 	password   = "secret"
-	// patience is the timeout for anything a test waits for, and for the test itself.
-	patience = time.Minute
+	// testTimeout is the timeout for anything a test waits for, and for the test itself.
+	testTimeout = time.Minute
 )
 
 // world is a managed cluster of embedded nodes with a bucket, and one more node that will join.
@@ -53,7 +53,7 @@ func newWorld(t *testing.T, change ...func(*kvnode.Options)) *world {
 // newManagedWorld is newWorld with a changed management configuration.
 func newManagedWorld(t *testing.T, manage func(*rebalance.Config), change ...func(*kvnode.Options)) *world {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	w := &world{t: t, ctx: ctx, nodes: map[string]*kvnode.Node{}}
 	log := slog.New(slog.DiscardHandler)
@@ -79,7 +79,7 @@ func newManagedWorld(t *testing.T, manage func(*rebalance.Config), change ...fun
 	cluster, err := rebalance.Open(ctx, config)
 	require.NoError(t, err)
 	w.cluster, w.leave = cluster, sync.OnceFunc(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		require.NoError(t, cluster.Close(ctx))
 	})
@@ -119,9 +119,9 @@ type version struct {
 // versions are the newest versions of all keys in one vbucket.
 type versions map[string]version
 
-// truth returns the newest version of every key on the actives, by vbucket. It is read over DCP, with our own
+// activeVersions returns the newest version of every key on the actives, by vbucket. It is read over DCP, with our own
 // codec.
-func (w *world) truth() []versions {
+func (w *world) activeVersions() []versions {
 	w.t.Helper()
 	chains := w.chains
 	if chains == nil {
@@ -161,7 +161,7 @@ func (w *world) dial(node string) *rawConn {
 	socket, err := (&net.Dialer{}).DialContext(w.ctx, "tcp", w.nodes[node].Addr())
 	require.NoError(w.t, err)
 	r := &rawConn{Conn: socket, t: w.t}
-	require.NoError(w.t, r.SetDeadline(time.Now().Add(patience)))
+	require.NoError(w.t, r.SetDeadline(time.Now().Add(testTimeout)))
 	r.ok(&mcbp.Packet{Opcode: mcbp.OpSASLAuth, Key: []byte("PLAIN"), Value: []byte("\x00" + user + "\x00" + password)})
 	r.ok(&mcbp.Packet{Opcode: mcbp.OpSelectBucket, Key: []byte(bucketName)})
 	return r

@@ -40,8 +40,8 @@ func TestAClusterExportsMetricsUntilItIsClosed(t *testing.T) {
 	}
 
 	_, err := rebalance.Open(t.Context(), rebalance.Config{Nodes: []rebalance.Node{w.Node("n0")}, Metrics: registry})
-	var there prometheus.AlreadyRegisteredError
-	require.ErrorAs(t, err, &there)
+	var present prometheus.AlreadyRegisteredError
+	require.ErrorAs(t, err, &present)
 	assert.ErrorContains(t, err, "Config.Metrics")
 
 	require.NoError(t, w.Cluster.Close(t.Context()))

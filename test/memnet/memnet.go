@@ -24,7 +24,7 @@ const Observer = "observer"
 type Network struct {
 	mu        sync.Mutex
 	latency   time.Duration // from 0 to this, random for each write
-	dice      *rand.Rand
+	rng       *rand.Rand
 	listeners map[string]*listener
 	conns     map[*conn]struct{}
 	// closed are the addresses that a dialer cannot reach, by dialer; stalled those with a stalled connection.
@@ -37,7 +37,7 @@ type Network struct {
 // New returns a network that delays each write by a random time up to latency.
 func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
-		latency: latency, dice: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{},
+		latency: latency, rng: rand.New(rand.NewPCG(seed, 1)), listeners: map[string]*listener{},
 		conns: map[*conn]struct{}{}, closed: map[[2]string]bool{}, stalled: map[[2]string]bool{},
 		slow: map[[2]string]bool{}, slowOut: map[[2]string]bool{},
 	}
@@ -58,8 +58,7 @@ func (n *Network) Listen(addr string) net.Listener {
 }
 
 // Forward hands the connections of a real socket to the listener with the same address, and returns
-// the error of the socket's Accept. No fault affects these connections. They are closed if nobody
-// listens, or if done is closed before they are accepted.
+// the error of the socket's Accept. No fault affects these connections. They are closed if nothing listens, or if done is closed before they are accepted.
 func (n *Network) Forward(socket net.Listener, done <-chan struct{}) error {
 	for {
 		c, err := socket.Accept()
@@ -94,15 +93,15 @@ func (n *Network) Dialer(who string) func(ctx context.Context, network, addr str
 		if who == Observer {
 			late = time.Now
 		}
-		there, back := newHalf(late), newHalf(late)
-		ours := &conn{network: n, way: way, in: back, out: there, local: address(who), remote: address(addr)}
-		theirs := &conn{network: n, way: way, in: there, out: back, local: address(addr), remote: address(who)}
+		present, back := newHalf(late), newHalf(late)
+		ours := &conn{network: n, way: way, in: back, out: present, local: address(who), remote: address(addr)}
+		theirs := &conn{network: n, way: way, in: present, out: back, local: address(addr), remote: address(who)}
 		n.conns[ours] = struct{}{}
 		if n.stalled[way] {
 			ours.stall(true)
 		}
 		back.slowDown(n.slow[way])
-		there.slowDown(n.slowOut[way])
+		present.slowDown(n.slowOut[way])
 		n.mu.Unlock()
 		select {
 		case l.arrived <- theirs:
@@ -121,7 +120,7 @@ func (n *Network) Dialer(who string) func(ctx context.Context, network, addr str
 func (n *Network) late() time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return time.Now().Add(time.Duration(n.dice.Int64N(int64(n.latency) + 1)))
+	return time.Now().Add(time.Duration(n.rng.Int64N(int64(n.latency) + 1)))
 }
 
 // SetLatency changes the latency of [New], also for open connections.

@@ -28,9 +28,9 @@ func waitForNode(w *clustertest.World, events <-chan rebalance.Event, node strin
 	for {
 		status, err := w.Cluster.Status(w.Ctx)
 		require.NoError(w.T, err)
-		for _, is := range status.Nodes {
-			if is.Node == node && is.State == state {
-				return is
+		for _, nodeStatus := range status.Nodes {
+			if nodeStatus.Node == node && nodeStatus.State == state {
+				return nodeStatus
 			}
 		}
 		select {
@@ -113,8 +113,8 @@ func requireVBucketCounts(w *clustertest.World, registry *prometheus.Registry, w
 	require.Equal(w.T, want, got)
 	status, err := w.Cluster.Status(w.Ctx)
 	require.NoError(w.T, err)
-	is := status.Buckets[0].Map
-	require.Equal(w.T, []int{want["not_durable"], want["too_few_replicas"], want["out_of_sync"]}, []int{is.NotDurable, is.Short, is.OutOfSync})
+	summary := status.Buckets[0].Map
+	require.Equal(w.T, []int{want["not_durable"], want["too_few_replicas"], want["out_of_sync"]}, []int{summary.NotDurable, summary.Short, summary.OutOfSync})
 }
 
 // Each of four nodes has four actives and four replicas.

@@ -145,10 +145,10 @@ func (c *cluster) status() rebalance.Status {
 // requireHealthy also requires that no loss is reported.
 func (c *cluster) requireHealthy() {
 	c.t.Helper()
-	is := c.status().Buckets[0]
-	require.Empty(c.t, is.Held)
-	require.Empty(c.t, is.Problems)
-	require.Empty(c.t, is.Losses)
-	require.Zero(c.t, is.Map.Short+is.Map.OutOfSync+is.Map.NotDurable, "%+v", is.Map)
+	status := c.status().Buckets[0]
+	require.Empty(c.t, status.Held)
+	require.Empty(c.t, status.Problems)
+	require.Empty(c.t, status.Losses)
+	require.Zero(c.t, status.Map.Short+status.Map.OutOfSync+status.Map.NotDurable, "%+v", status.Map)
 	c.write("probe", 1)
 }

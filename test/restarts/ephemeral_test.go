@@ -36,11 +36,11 @@ func (c *cluster) createByHand(name, kind string) {
 func (c *cluster) requireKind(kind, policy string) {
 	c.t.Helper()
 	for name := range c.engines {
-		is := map[string]string{}
+		current := map[string]string{}
 		c.onEngine(name, "b", func(engine *kv.Client) error {
-			return engine.Stats(c.t.Context(), "config", func(key, value string) { is[key] = value })
+			return engine.Stats(c.t.Context(), "config", func(key, value string) { current[key] = value })
 		})
-		require.Equal(c.t, []string{kind, policy}, []string{is["ep_bucket_type"], is["ep_ephemeral_full_policy"]}, name)
+		require.Equal(c.t, []string{kind, policy}, []string{current["ep_bucket_type"], current["ep_ephemeral_full_policy"]}, name)
 	}
 }
 
@@ -75,11 +75,11 @@ func TestABucketIsNotCreatedWithAnotherKindThanItsEnginesHave(t *testing.T) {
 		err = c.manager.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "b", VBuckets: 1})
 		require.EqualError(t, err, `the engines disagree about bucket "b": it is persistent on n0, but ephemeral on n1`)
 		assert.Empty(t, c.engines["n2"].Buckets())
-		assert.Equal(t, "1", c.stored("schema"))
+		assert.Equal(t, "1", c.storedValue("schema"))
 	})
 }
 
-func (c *cluster) stored(key string) string {
+func (c *cluster) storedValue(key string) string {
 	value, _, err := c.store.Get(c.t.Context(), key)
 	require.NoError(c.t, err)
 	return string(value)
@@ -108,7 +108,7 @@ func (c *cluster) completes(run *rebalance.Run, err error) {
 func TestTheReplicaOfAnEphemeralBucketOutlastsACleanStop(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
-		assert.Equal(t, "6", c.stored("schema"))
+		assert.Equal(t, "6", c.storedValue("schema"))
 		assert.Equal(t, rebalance.Ephemeral, c.status().Buckets[0].Kind)
 		for _, position := range []int{0, 0, 1} {
 			c.restart(c.chain()[position])
@@ -223,7 +223,7 @@ func TestTheKindThatAnOlderReleaseIgnoredIsLearned(t *testing.T) {
 	long.Only(t)
 	inEphemeralCluster(t, 1, func(t *testing.T, c *cluster) {
 		c.reopenAsRelease06(func() {})
-		assert.Equal(t, "6", c.stored("schema"))
+		assert.Equal(t, "6", c.storedValue("schema"))
 		c.restart("n0")
 		c.requireKind("ephemeral", "fail_new_data")
 		c.requireHealthy()
@@ -237,10 +237,10 @@ func TestEnginesThatDisagreeAboutTheKindAreReported(t *testing.T) {
 			c.stop("n1")
 			c.start("n1")
 		})
-		is := c.status().Buckets[0]
-		assert.Equal(t, rebalance.Persistent, is.Kind, "n1 has files now")
-		require.Len(t, is.Problems, 1)
-		assert.Contains(t, is.Problems[0], "it is ephemeral on n0, but a restarted engine would make it persistent")
+		status := c.status().Buckets[0]
+		assert.Equal(t, rebalance.Persistent, status.Kind, "n1 has files now")
+		require.Len(t, status.Problems, 1)
+		assert.Contains(t, status.Problems[0], "it is ephemeral on n0, but a restarted engine would make it persistent")
 		require.ErrorContains(t, c.manager.Adopt(t.Context(), "b"), "the engines disagree")
 	})
 }
@@ -252,7 +252,7 @@ func TestAnAdoptedBucketKeepsItsKind(t *testing.T) {
 		c.store = &failingStore{Store: store.NewMemory()}
 		c.openManager()
 		require.NoError(t, c.manager.Adopt(t.Context(), "b"))
-		assert.Equal(t, "6", c.stored("schema"))
+		assert.Equal(t, "6", c.storedValue("schema"))
 		c.settle()
 		c.restart("n0")
 		c.requireKind("ephemeral", "fail_new_data")

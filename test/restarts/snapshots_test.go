@@ -100,14 +100,14 @@ func TestACrashOfThePromotedCopyBeforeItPersistsLosesNothingInSilence(t *testing
 					c.start(promoted)
 					c.settle()
 
-					is := c.status().Buckets[0]
-					require.Empty(t, is.Held)
+					status := c.status().Buckets[0]
+					require.Empty(t, status.Held)
 					if replicas == 1 {
-						require.NotEmpty(t, is.Losses, "no copy has the durable writes")
+						require.NotEmpty(t, status.Losses, "no copy has the durable writes")
 					} else if after == 5*time.Second {
-						require.Empty(t, is.Losses, "the other replica has caught up")
+						require.Empty(t, status.Losses, "the other replica has caught up")
 					}
-					if len(is.Losses) == 0 {
+					if len(status.Losses) == 0 {
 						c.requireDocuments("durable", 5)
 					}
 				})

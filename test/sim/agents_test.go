@@ -122,7 +122,7 @@ func TestReplicationGoesOnWithoutAManager(t *testing.T) {
 		require.Zero(t, w.down())
 		before := w.restarts()
 
-		w.bury()
+		w.stopLostManager()
 		actortest.Elapse(away)
 		assert.Equal(t, before, w.restarts())
 		silence, agents := w.metric("shearpin_agent_manager_silence_seconds")

@@ -46,12 +46,12 @@ func simulate(t *testing.T, seed uint64, agents bool) {
 			w := newWorld(t, seed, agents)
 			w.startWriters()
 			mishaps := rand.New(rand.NewPCG(seed, 1))
-			for range 5 + w.dice.IntN(8) {
+			for range 5 + w.rng.IntN(8) {
 				if mishaps.IntN(3) == 0 {
 					w.failRead(mishaps)
 				}
 				most := 30 * time.Second
-				if w.happen() && w.dice.IntN(4) > 0 {
+				if w.happen() && w.rng.IntN(4) > 0 {
 					most = 50 * w.latency // while it is moving vbuckets
 				}
 				w.elapse(w.pause(most))
@@ -66,14 +66,14 @@ func simulate(t *testing.T, seed uint64, agents bool) {
 
 // happen performs one random action, and reports whether it started a rebalance.
 func (w *world) happen() (moves bool) {
-	n := w.nodes[w.dice.IntN(len(w.nodes))]
+	n := w.nodes[w.rng.IntN(len(w.nodes))]
 	long := w.pause(3 * time.Minute)
 	ways := w.waysTo(n)
 	way, things := ways[0], 11
 	if w.agents {
-		way, things = ways[w.dice.IntN(len(ways))], 13
+		way, things = ways[w.rng.IntN(len(ways))], 13
 	}
-	switch w.dice.IntN(things) {
+	switch w.rng.IntN(things) {
 	case 0, 1, 2:
 		w.rebalance()
 		return true
@@ -95,7 +95,7 @@ func (w *world) happen() (moves bool) {
 		w.later(long, func() { w.net.Forbid(way[0], way[1], false) })
 	case 8:
 		w.log.Info("sim: another manager", "generation", w.generation+1)
-		w.bury()
+		w.stopLostManager()
 		w.open()
 	case 9:
 		for _, l := range w.ledgers {
@@ -112,13 +112,13 @@ func (w *world) happen() (moves bool) {
 }
 
 // failRead makes a node refuse one request for statistics, seqnos or a failover log in the next seconds, unless the observer sends it.
-func (w *world) failRead(dice *rand.Rand) {
-	n, opcode := w.nodes[dice.IntN(len(w.nodes))], []mcbp.Opcode{mcbp.OpStat, mcbp.OpGetAllVBSeqnos, mcbp.OpGetFailoverLog}[dice.IntN(3)]
+func (w *world) failRead(rng *rand.Rand) {
+	n, opcode := w.nodes[rng.IntN(len(w.nodes))], []mcbp.Opcode{mcbp.OpStat, mcbp.OpGetAllVBSeqnos, mcbp.OpGetFailoverLog}[rng.IntN(3)]
 	w.log.Info("sim: a read fails", "node", n.name, "opcode", opcode)
 	unobserved := func(mcbp.Frame) bool { return !w.looking.Load() }
 	refusal, err := n.faults.Add(fault.Rule{
 		Match: fault.Match{Role: fault.Client, Direction: fault.Received, Opcodes: []mcbp.Opcode{opcode}, Where: unobserved},
-		After: dice.IntN(1 << dice.IntN(6)), Times: 1, Do: fault.Answer{Status: mcbp.StatusTemporaryFailure},
+		After: rng.IntN(1 << rng.IntN(6)), Times: 1, Do: fault.Answer{Status: mcbp.StatusTemporaryFailure},
 	})
 	require.NoError(w.t, err)
 	w.later(5*time.Second, refusal.Remove)
@@ -205,18 +205,18 @@ func (w *world) addBack() {
 
 // rebalance starts a rebalance over some of the nodes, which may include new ones.
 func (w *world) rebalance() {
-	w.known = w.known + w.dice.IntN(len(w.nodes)-w.known+1)
+	w.known = w.known + w.rng.IntN(len(w.nodes)-w.known+1)
 	for _, n := range w.nodes[:w.known] {
 		require.NoError(w.t, w.cluster.AddNode(w.t.Context(), n.member()))
 	}
 	var keep []string
-	for _, i := range w.dice.Perm(w.known) {
+	for _, i := range w.rng.Perm(w.known) {
 		if !w.nodes[i].givenUp {
 			keep = append(keep, w.nodes[i].name)
 		}
 	}
 	if fewest := w.replicas + 1; len(keep) > fewest {
-		keep = keep[:fewest+w.dice.IntN(len(keep)-fewest+1)]
+		keep = keep[:fewest+w.rng.IntN(len(keep)-fewest+1)]
 	}
 	w.log.Info("sim: rebalance", "keep", keep)
 	w.begin(keep)
@@ -344,7 +344,7 @@ func (w *world) end() {
 			if i == 0 {
 				state = mcbp.VBucketActive
 			}
-			require.Equal(w.t, state, w.named(name).states[uint16(vb)], "vb %d on %s", vb, name)
+			require.Equal(w.t, state, w.nodeByName(name).states[uint16(vb)], "vb %d on %s", vb, name)
 			w.equal(uint16(vb), chain.Active(), name)
 		}
 	}
@@ -377,7 +377,7 @@ func (w *world) equal(vb uint16, active, replica string) {
 func (w *world) digest(name string, vb uint16) map[string]string {
 	w.t.Helper()
 	found := map[string]string{}
-	err := w.named(name).watch.Stats(w.t.Context(), fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { found[key] = value })
+	err := w.nodeByName(name).watch.Stats(w.t.Context(), fmt.Sprintf("vbucket-digest %d", vb), func(key, value string) { found[key] = value })
 	require.NoError(w.t, err)
 	require.Len(w.t, found, 4)
 	return found

@@ -41,11 +41,11 @@ const (
 // world is a simulation.
 type world struct {
 	t       *testing.T
-	dice    *rand.Rand
+	rng     *rand.Rand
 	net     *memnet.Network
 	latency time.Duration
 	log     *slog.Logger
-	said    *lines
+	output  *lines
 
 	store   store.Store
 	buckets *store.Buckets
@@ -86,7 +86,7 @@ type simNode struct {
 	metrics   *prometheus.Registry
 	watch     *kv.Client
 	paused    bool
-	// givenUp: it is, or will be, failed over. No map leads to its copies, whatever their states.
+	// givenUp: it is, or will be, failed over. No map leads to its copies, regardless of their states.
 	givenUp bool
 	// states are those of its copies at the last check.
 	states map[uint16]mcbp.VBucketState
@@ -119,28 +119,28 @@ func (l *lines) count(what string) int {
 }
 
 func newWorld(t *testing.T, seed uint64, agents bool) *world {
-	w := &world{t: t, dice: rand.New(rand.NewPCG(seed, 0)), said: &lines{}, store: store.NewMemory(), agents: agents, state: t.TempDir(), rest: 10 * time.Millisecond}
-	w.log = slog.New(slog.NewTextHandler(w.said, nil))
+	w := &world{t: t, rng: rand.New(rand.NewPCG(seed, 0)), output: &lines{}, store: store.NewMemory(), agents: agents, state: t.TempDir(), rest: 10 * time.Millisecond}
+	w.log = slog.New(slog.NewTextHandler(w.output, nil))
 	began := time.Now()
 	t.Cleanup(func() {
 		t.Logf("%v: %d nodes, %d managers, %d rebalances (%d complete, %d failed, %d stopped), %d failovers", time.Since(began), len(w.nodes),
-			w.generation, w.said.count("rebalance_started"), w.said.count("rebalance_complete"), w.said.count("rebalance_failed"),
-			w.said.count("rebalance_stopped"), w.said.count("sim: failover ended"))
+			w.generation, w.output.count("rebalance_started"), w.output.count("rebalance_complete"), w.output.count("rebalance_failed"),
+			w.output.count("rebalance_stopped"), w.output.count("sim: failover ended"))
 		if t.Failed() {
-			t.Logf("the end of the log:\n%s", w.said.tail(400))
+			t.Logf("the end of the log:\n%s", w.output.tail(400))
 		}
 	})
-	w.latency = []time.Duration{time.Millisecond, 5 * time.Millisecond, 50 * time.Millisecond}[w.dice.IntN(3)]
+	w.latency = []time.Duration{time.Millisecond, 5 * time.Millisecond, 50 * time.Millisecond}[w.rng.IntN(3)]
 	w.net = memnet.New(seed, w.latency)
 	buckets, err := store.NewBuckets(t.Context(), w.store)
 	require.NoError(t, err)
 	w.buckets = buckets
-	for i := range 3 + w.dice.IntN(3) {
+	for i := range 3 + w.rng.IntN(3) {
 		w.startNode(fmt.Sprintf("n%d", i))
 	}
-	w.known = 2 + w.dice.IntN(len(w.nodes)-1)
-	w.replicas = 1 + w.dice.IntN(min(2, w.known-1))
-	w.givesUp = w.dice.IntN(2) == 0
+	w.known = 2 + w.rng.IntN(len(w.nodes)-1)
+	w.replicas = 1 + w.rng.IntN(min(2, w.known-1))
+	w.givesUp = w.rng.IntN(2) == 0
 	w.open()
 	require.NoError(t, w.cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: w.replicas}))
 	return w
@@ -166,7 +166,7 @@ func (w *world) manager() string { return fmt.Sprintf("manager-%d", w.generation
 func (w *world) open() {
 	w.generation++
 	config := rebalance.Config{
-		Dial: w.net.Dialer(w.manager()), Store: w.store, Log: w.log, Seed: w.dice.Uint64(),
+		Dial: w.net.Dialer(w.manager()), Store: w.store, Log: w.log, Seed: w.rng.Uint64(),
 		Management: rebalance.Management{Disabled: true}, // there is only the simulated network
 	}
 	for _, n := range w.nodes[:w.known] {
@@ -177,8 +177,8 @@ func (w *world) open() {
 	w.cluster, w.buried = cluster, make(chan struct{})
 }
 
-// bury ends a manager that has lost all of its connections, as if its machine had died.
-func (w *world) bury() {
+// stopLostManager ends a manager that has lost all of its connections, as if its machine had died.
+func (w *world) stopLostManager() {
 	for _, n := range w.nodes {
 		w.net.Forbid(w.manager(), n.addr(), true)
 		w.net.Forbid(w.manager(), n.agentAddr, true)
@@ -199,12 +199,12 @@ func (w *world) client(ctx context.Context, who string, n *simNode) (*kv.Client,
 	return kv.Connect(ctx, kv.Endpoint{Node: n.name, Addr: n.addr(), Dial: w.net.Dialer(who)}, bucket)
 }
 
-func (w *world) named(name string) *simNode {
+func (w *world) nodeByName(name string) *simNode {
 	return w.nodes[slices.IndexFunc(w.nodes, func(n *simNode) bool { return n.name == name })]
 }
 
-// look updates states. A paused node does not change.
-func (w *world) look(n *simNode) {
+// pollStates updates states. A paused node does not change.
+func (w *world) pollStates(n *simNode) {
 	if n.paused {
 		return
 	}
@@ -238,7 +238,7 @@ func (w *world) check() {
 	now := time.Now()
 	active := map[uint16]string{}
 	for _, n := range w.nodes {
-		w.look(n)
+		w.pollStates(n)
 		for vb, state := range n.states {
 			if state != mcbp.VBucketActive || n.givenUp {
 				continue
@@ -264,8 +264,8 @@ func (w *world) elapse(d time.Duration) {
 // pause is a random time from 1 ms to about twice most, with short ones as likely as long ones.
 func (w *world) pause(most time.Duration) time.Duration {
 	d := time.Millisecond
-	for d < most && w.dice.IntN(6) > 0 {
+	for d < most && w.rng.IntN(6) > 0 {
 		d *= 2
 	}
-	return d + time.Duration(w.dice.Int64N(int64(d)))
+	return d + time.Duration(w.rng.Int64N(int64(d)))
 }

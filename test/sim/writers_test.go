@@ -34,8 +34,8 @@ type writer struct {
 	chains  vbmap.Map // nil if they have to be looked up
 }
 
-// writerPatience is how long a writer waits for an answer.
-const writerPatience = 2500 * time.Millisecond
+// writerTimeout is how long a writer waits for an answer.
+const writerTimeout = 2500 * time.Millisecond
 
 // document is the key of a document in a vbucket.
 func (l *ledger) document(i int, vb uint16) string { return fmt.Sprintf("%s-%d-%d", l.name, vb, i) }
@@ -69,7 +69,7 @@ func (w *writer) useSession(ctx context.Context, vb uint16, round int) {
 	if w.chains == nil || w.clients[w.chains[vb].Active()] == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, writerPatience)
+	ctx, cancel := context.WithTimeout(ctx, writerTimeout)
 	defer cancel()
 	const seconds = 1
 	set := mcbp.Packet{Opcode: mcbp.OpSet, Extras: binary.BigEndian.AppendUint64(nil, seconds), Value: []byte("value")}
@@ -90,7 +90,7 @@ func elapse(ctx context.Context, d time.Duration) {
 
 // writeOne writes a document's next value to the node that the map names, and reports whether it was acknowledged.
 func (w *writer) writeOne(ctx context.Context, key string, vb uint16) bool {
-	limited, cancel := context.WithTimeout(ctx, writerPatience)
+	limited, cancel := context.WithTimeout(ctx, writerTimeout)
 	defer cancel()
 	if w.chains == nil {
 		doc, err := w.buckets.Get(limited, bucket)
@@ -113,7 +113,7 @@ func (w *writer) writeOne(ctx context.Context, key string, vb uint16) bool {
 	switch {
 	case err == nil:
 		w.tried[key] = next
-		if w.givesUp && !w.replicated(limited, w.chains[vb][1:], vb, token) {
+		if w.givesUp && !w.awaitReplicated(limited, w.chains[vb][1:], vb, token) {
 			return false
 		}
 		w.acked[key] = next
@@ -128,7 +128,7 @@ func (w *writer) writeOne(ctx context.Context, key string, vb uint16) bool {
 
 func (w *writer) clientOf(ctx context.Context, name string) (client *kv.Client, err error) {
 	if client = w.clients[name]; client == nil {
-		if client, err = w.client(ctx, w.ledger.name, w.named(name)); err == nil {
+		if client, err = w.client(ctx, w.ledger.name, w.nodeByName(name)); err == nil {
 			w.clients[name] = client
 		}
 	}
@@ -140,8 +140,8 @@ func (w *writer) drop(name string) {
 	delete(w.clients, name)
 }
 
-// replicated waits until all replicas have a write. After that, a failover cannot lose it.
-func (w *writer) replicated(ctx context.Context, replicas vbmap.Chain, vb uint16, token kv.MutationToken) bool {
+// awaitReplicated waits until all replicas have a write. After that, a failover cannot lose it.
+func (w *writer) awaitReplicated(ctx context.Context, replicas vbmap.Chain, vb uint16, token kv.MutationToken) bool {
 	for _, name := range replicas {
 		if name == vbmap.Undefined {
 			return false
@@ -151,12 +151,12 @@ func (w *writer) replicated(ctx context.Context, replicas vbmap.Chain, vb uint16
 			if err != nil {
 				return false
 			}
-			is, err := client.VBucketSeqno(ctx, vb)
+			info, err := client.VBucketSeqno(ctx, vb)
 			if err != nil {
 				w.drop(name)
 				return false
 			}
-			if is.UUID == token.UUID && is.High >= token.Seqno {
+			if info.UUID == token.UUID && info.High >= token.Seqno {
 				break
 			}
 			if elapse(ctx, 10*time.Millisecond); ctx.Err() != nil {
@@ -193,7 +193,7 @@ func (w *world) readBack() {
 			require.NoError(w.t, err)
 			writes += l.acked[key]
 			value := 0
-			item, err := w.named(doc.Map[vb].Active()).watch.Get(w.t.Context(), vb, key)
+			item, err := w.nodeByName(doc.Map[vb].Active()).watch.Get(w.t.Context(), vb, key)
 			if !errors.Is(err, mcbp.StatusKeyNotFound) {
 				require.NoError(w.t, err)
 				value, err = strconv.Atoi(string(item.Value))

@@ -68,13 +68,13 @@ func open(t *testing.T, url string) *tab {
 
 func (p *tab) do(steps ...chromedp.Action[chromedp.Void]) {
 	p.Helper()
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, testTimeout)
 	defer cancel()
 	require.NoError(p, chromedp.Do(ctx, steps...))
 }
 
 func evaluate[T any](p *tab, expression string) (T, error) {
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, testTimeout)
 	defer cancel()
 	return chromedp.Run(ctx, chromedp.Evaluate[T](expression, chromedp.EvalAwaitPromise))
 }
@@ -90,10 +90,10 @@ func value[T any](p *tab, expression string) T {
 func (p *tab) holds(expression string) {
 	p.Helper()
 	require.EventuallyWithT(p, func(c *assert.CollectT) {
-		is, err := evaluate[bool](p, expression)
+		ok, err := evaluate[bool](p, expression)
 		assert.NoError(c, err)
-		assert.True(c, is, expression)
-	}, patience, often)
+		assert.True(c, ok, expression)
+	}, testTimeout, often)
 }
 
 // shows waits until an element is visible and has all the texts.
@@ -105,7 +105,7 @@ func (p *tab) shows(selector string, texts ...string) {
 		for _, want := range texts {
 			assert.Contains(c, text, want)
 		}
-	}, patience, often)
+	}, testTimeout, often)
 }
 
 func (p *tab) press(keys ...string) {

@@ -11,19 +11,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The client is generated anew each time, so that it is what a user would get from openapi.json.
+// The client is generated again each time, so that it is what a user would get from openapi.json.
 func TestAGeneratedClientWorks(t *testing.T) {
-	s := newSite(t, "shop")
+	m := newTestManager(t, "shop")
 	run := func(args ...string) string {
-		said, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
-		require.NoError(t, err, "%s", said)
-		return string(said)
+		output, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
+		require.NoError(t, err, "%s", output)
+		return string(output)
 	}
-	generated, user := filepath.Join(s.dir, "client.go"), filepath.Join(s.dir, "main.go")
+	generated, user := filepath.Join(m.dir, "client.go"), filepath.Join(m.dir, "main.go")
 	run("tool", "oapi-codegen", "-generate", "types,client", "-package", "main", "-o", generated, "../../rebalance/client/openapi.json")
 	text, err := os.ReadFile("testdata/generated_client.go")
 	require.NoError(t, err)
-	s.write("main.go", string(text))
+	m.write("main.go", string(text))
 	assert.Equal(t, `status 200
 addNode 201
 setThrottle 200
@@ -35,5 +35,5 @@ cancelRetry 200
 janitor 200
 reload 200
 endMaintenance 200
-`, run("run", user, generated, "http://"+s.addr, adminToken, s.nodes[3].Addr()))
+`, run("run", user, generated, "http://"+m.addr, adminToken, m.nodes[3].Addr()))
 }

@@ -26,33 +26,33 @@ func freeAddr(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-func (s *site) run(program string, args ...string) *exec.Cmd {
+func (m *testManager) run(program string, args ...string) *exec.Cmd {
 	process := exec.Command(program, args...)
-	process.Dir = s.dir
-	require.NoError(s, process.Start())
-	s.Cleanup(func() { kill(process) })
+	process.Dir = m.dir
+	require.NoError(m, process.Start())
+	m.Cleanup(func() { kill(process) })
 	return process
 }
 
 func TestThePageFollowsATakeover(t *testing.T) {
-	s := &site{T: t, dir: t.TempDir()}
-	member, endpoint := filepath.Join(s.dir, "etcd"), "http://"+freeAddr(t)
+	m := &testManager{T: t, dir: t.TempDir()}
+	member, endpoint := filepath.Join(m.dir, "etcd"), "http://"+freeAddr(t)
 	out, err := exec.Command("go", "-C", "../../rebalance/cmd/shearpin/etcd", "build", "-o", member, ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	s.run(member, "--listen-client-urls", endpoint, "--data-dir", "etcd.data")
+	m.run(member, "--listen-client-urls", endpoint, "--data-dir", "etcd.data")
 	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, node.Close()) })
 	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0"})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, agent.Close(context.Background())) })
-	s.write("admin.token", adminToken)
+	m.write("admin.token", adminToken)
 	first, second := freeAddr(t), freeAddr(t)
 	manage := func(file, listen string) *exec.Cmd {
-		s.write(file, fmt.Sprintf(`{nodes: [{name: n0, addr: %q, agent: %q}], buckets: [{name: orders, vbuckets: 4, replicas: 0}],
+		m.write(file, fmt.Sprintf(`{nodes: [{name: n0, addr: %q, agent: %q}], buckets: [{name: orders, vbuckets: 4, replicas: 0}],
  etcd: {endpoints: [%q], prefix: /shop}, managers: ["http://%s", "http://%s"], control: {listen: %q, token_file: admin.token}}`,
 			node.Addr(), agent.Addr(), endpoint, first, second, listen))
-		return s.run(program, "serve", "--config", file)
+		return m.run(program, "serve", "--config", file)
 	}
 
 	leader, api := manage("first.yaml", first), client.NewTCPClient(first, adminToken)
@@ -60,7 +60,7 @@ func TestThePageFollowsATakeover(t *testing.T) {
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		_, err := api.Ready(t.Context())
 		assert.NoError(c, err)
-	}, patience, often)
+	}, testTimeout, often)
 	p := open(t, "http://"+first+"/#token="+url.QueryEscape(adminToken))
 	p.shows("#findings", "1 of 2 managers are running")
 	manage("second.yaml", second)

@@ -24,38 +24,38 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// checked returns a client whose requests and answers must be as openapi.json says. By the end of the test each operation must have succeeded.
-func (s *site) checked() *client.Client {
+// validatingClient returns a client whose requests and answers must be as openapi.json says. By the end of the test each operation must have succeeded.
+func (m *testManager) validatingClient() *client.Client {
 	loader := openapi3.NewLoader()
 	doc, err := loader.LoadFromFile("../../rebalance/client/openapi.json")
-	require.NoError(s, err)
-	require.NoError(s, doc.Validate(loader.Context))
+	require.NoError(m, err)
+	require.NoError(m, doc.Validate(loader.Context))
 	for _, schema := range doc.Components.Schemas { // clients must tolerate new fields, but none may be missing here
 		if schema.Value.Type.Is("object") {
 			schema.Value.WithoutAdditionalProperties()
 		}
 	}
 	router, err := legacy.NewRouter(doc)
-	require.NoError(s, err)
+	require.NoError(m, err)
 
 	var succeeded sync.Map
-	manager := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: s.addr})
+	manager := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: m.addr})
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		route, names, err := router.FindRoute(r)
-		if !assert.NoError(s, err, r.URL) {
+		if !assert.NoError(m, err, r.URL) {
 			return
 		}
 		request := &openapi3filter.RequestValidationInput{Request: r, PathParams: names, Route: route, Options: &openapi3filter.Options{
 			AuthenticationFunc: openapi3filter.NoopAuthenticationFunc, IncludeResponseStatus: true,
 		}}
-		assert.NoError(s, openapi3filter.ValidateRequest(r.Context(), request), r.URL)
+		assert.NoError(m, openapi3filter.ValidateRequest(r.Context(), request), r.URL)
 		// Generated clients name no type if the operation has no body, and may name a charset if it has one.
 		if r.Header.Set("Content-Type", "application/json; charset=utf-8"); route.Operation.RequestBody == nil {
 			r.Header.Del("Content-Type")
 		}
 		answer := httptest.NewRecorder()
 		manager.ServeHTTP(answer, r)
-		s.checkAnswer(request, answer)
+		m.checkAnswer(request, answer)
 		if answer.Code < http.StatusMultipleChoices {
 			succeeded.Store(route.Operation.OperationID, true)
 		}
@@ -64,16 +64,16 @@ func (s *site) checked() *client.Client {
 		_, _ = w.Write(answer.Body.Bytes())
 	}))
 	api := client.NewTCPClient(proxy.Listener.Addr().String(), adminToken)
-	s.Cleanup(func() {
+	m.Cleanup(func() {
 		api.Close()
 		proxy.Close()
-		if s.Failed() {
+		if m.Failed() {
 			return
 		}
 		for _, path := range doc.Paths.Map() {
 			for _, operation := range path.Operations() {
 				_, seen := succeeded.Load(operation.OperationID)
-				assert.Equalf(s, !refusedOnly[operation.OperationID], seen, "whether %s has succeeded", operation.OperationID)
+				assert.Equalf(m, !refusedOnly[operation.OperationID], seen, "whether %s has succeeded", operation.OperationID)
 			}
 		}
 	})
@@ -83,10 +83,10 @@ func (s *site) checked() *client.Client {
 // refusedOnly are operations that would need a conflict, or a move at the right moment. They answer with their request, which is checked.
 var refusedOnly = map[string]bool{"promote": true, "promoteKept": true, "abortMove": true}
 
-func (s *site) checkAnswer(request *openapi3filter.RequestValidationInput, answer *httptest.ResponseRecorder) {
+func (m *testManager) checkAnswer(request *openapi3filter.RequestValidationInput, answer *httptest.ResponseRecorder) {
 	at := request.Request.URL
 	if answer.Header().Get("Content-Type") != "application/x-ndjson" {
-		assert.NoError(s, openapi3filter.ValidateResponse(s.Context(), &openapi3filter.ResponseValidationInput{
+		assert.NoError(m, openapi3filter.ValidateResponse(m.Context(), &openapi3filter.ResponseValidationInput{
 			RequestValidationInput: request, Status: answer.Code, Header: answer.Header(), Options: request.Options,
 			Body: io.NopCloser(bytes.NewReader(answer.Body.Bytes())),
 		}), at)
@@ -95,15 +95,15 @@ func (s *site) checkAnswer(request *openapi3filter.RequestValidationInput, answe
 	schema := request.Route.Operation.Responses.Status(answer.Code).Value.Content.Get("application/x-ndjson").Schema.Value
 	for line := range bytes.Lines(answer.Body.Bytes()) {
 		var object any
-		if schema.Type.Is("object") && len(bytes.TrimSpace(line)) > 0 && assert.NoError(s, json.Unmarshal(line, &object), at) {
-			assert.NoError(s, schema.VisitJSON(object), at)
+		if schema.Type.Is("object") && len(bytes.TrimSpace(line)) > 0 && assert.NoError(m, json.Unmarshal(line, &object), at) {
+			assert.NoError(m, schema.VisitJSON(object), at)
 		}
 	}
 }
 
 func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
-	s := newSite(t, "shop")
-	api, ctx := s.checked(), t.Context()
+	m := newTestManager(t, "shop")
+	api, ctx := m.validatingClient(), t.Context()
 	ok := func(_ any, err error) { t.Helper(); require.NoError(t, err) }
 	refused := func(_ any, err error) { t.Helper(); require.ErrorAs(t, err, new(*client.Problem)) }
 	finish := func(started client.Started, err error) string {
@@ -114,7 +114,7 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 		}
 		return started.ID
 	}
-	look := func() {
+	poll := func() {
 		t.Helper()
 		ok(api.Ready(ctx))
 		ok(api.Status(ctx))
@@ -132,7 +132,7 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 		ok(api.Incidents(ctx))
 	}
 
-	look()
+	poll()
 	ok(nil, api.Alive(ctx))
 	ok(nil, api.Metrics(ctx, io.Discard))
 	ok(nil, api.Backup(ctx, io.Discard))
@@ -144,7 +144,7 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	ok(api.ResetAutoFailover(ctx))
 	ok(api.CancelRebuild(ctx))
 	ok(api.StartMaintenance(ctx, time.Hour))
-	look()
+	poll()
 	ok(api.EndMaintenance(ctx))
 
 	ok(api.CreateBucket(ctx, client.Bucket{Name: "carts", VBuckets: 8}))
@@ -152,23 +152,23 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	ok(api.AcknowledgeLosses(ctx, "carts"))
 	ok(nil, api.RecordBackup(ctx, "carts", cluster.BackupAttempt{Error: "the disk is full"}))
 	ok(nil, api.SetRestoring(ctx, cluster.Restoring{From: "another"}))
-	look()
+	poll()
 	ok(api.FlushBucket(ctx, "carts", client.Erase{Confirm: true}))
 	ok(api.DeleteBucket(ctx, "carts", client.Erase{Confirm: true}))
 	refused(api.DeleteBucket(ctx, "orders", client.Erase{}))
 	refused(api.Promote(ctx, "orders", client.Promotion{VB: 1, Node: "n0"}))
 
-	ok(api.AddNode(ctx, s.node(3)))
+	ok(api.AddNode(ctx, m.node(3)))
 	ok(api.EditNode(ctx, "n3", cluster.NodeEdit{External: new("gate:11210")}))
 	ok(api.EditNodes(ctx, map[string]cluster.NodeEdit{"n3": {Weight: new(2)}}))
-	s.plan.Arm()
+	m.plan.Arm()
 	ok(api.Report(ctx, finish(api.Rebalance(ctx, client.RebalanceRequest{}))))
-	look()
+	poll()
 	ok(nil, api.CancelRetry(ctx))
 	ok(api.SetThrottle(ctx, cluster.Throttle{BytesPerSecond: slowly}))
 	ok(api.Rebalance(ctx, client.RebalanceRequest{}))
 	ok(api.Pause(ctx, client.Current))
-	look()
+	poll()
 	refused(api.AbortMove(ctx, client.Current, client.Move{Bucket: "none"}))
 	ok(api.Resume(ctx, client.Current))
 	ok(api.Stop(ctx, client.Current))
@@ -182,12 +182,12 @@ func TestRealAnswersAreAsOpenAPISays(t *testing.T) {
 	finish(api.GracefulFailover(ctx, []string{"n3"}))
 	ok(api.AddBack(ctx, "n3", client.AddBack{}))
 	finish(api.Rebalance(ctx, client.RebalanceRequest{}))
-	require.NoError(t, s.nodes[1].Close())
+	require.NoError(t, m.nodes[1].Close())
 	refused(api.CheckFailover(ctx, cluster.FailoverRequest{Nodes: []string{"n0", "n1", "n2"}}))
 	ok(api.CheckFailover(ctx, cluster.FailoverRequest{Nodes: []string{"n1"}}))
-	look()
+	poll()
 	ok(api.Failover(ctx, cluster.FailoverRequest{Nodes: []string{"n1"}}))
-	look()
+	poll()
 	ok(nil, api.RemoveNode(ctx, "n1"))
 	for event, err := range api.Events(ctx, 0, false) {
 		ok(event, err)

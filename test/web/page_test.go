@@ -25,12 +25,12 @@ import (
 )
 
 // page opens the page with a token in its link. The test fails if it is ever loaded again.
-func (s *site) page(token string) *tab {
-	p := open(s.T, "http://"+s.addr+"/#token="+url.QueryEscape(token))
+func (m *testManager) page(token string) *tab {
+	p := open(m.T, "http://"+m.addr+"/#token="+url.QueryEscape(token))
 	p.shows("#verdict", "All is well", "3 nodes, 1 bucket")
-	assert.Equal(s, "http://"+s.addr+"/", value[string](p, "location.href"), "the token stays in the address bar")
+	assert.Equal(m, "http://"+m.addr+"/", value[string](p, "location.href"), "the token stays in the address bar")
 	value[bool](p, "window.loadedOnce = true")
-	s.Cleanup(func() { assert.True(s, value[bool](p, "window.loadedOnce === true"), "the page was loaded again") })
+	m.Cleanup(func() { assert.True(m, value[bool](p, "window.loadedOnce === true"), "the page was loaded again") })
 	return p
 }
 
@@ -38,36 +38,36 @@ func (s *site) page(token string) *tab {
 const slowly = 2 << 10
 
 func TestThePageFollowsARebalance(t *testing.T) {
-	s := newSite(t, "shop")
-	p := s.page(adminToken)
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
 	p.shows("#progress", "No rebalance has run yet")
 	p.shows("#bucket-list", "orders", "2,000")
 	p.holds(painted(2, "active") + "&&" + painted(2, "replica"))
 
-	id := s.grow(30<<10, "n3 is new")
-	p.shows("#node-list", "n3", s.nodes[3].Addr())
+	id := m.grow(30<<10, "n3 is new")
+	p.shows("#node-list", "n3", m.nodes[3].Addr())
 	p.shows("#progress", "rebalancing, about", "left", "of 64 moves", "asked for by admin: n3 is new")
 	p.holds(`document.querySelector("progress").value > 0.3`)
 	p.holds(`document.querySelector(".bars").ariaLabel.match(/^replica: .*backfill: .*commit: /) !== null`)
 	p.holds(painted(3, "active"))
-	s.throttle(slowly)
+	m.throttle(slowly)
 	p.readable("rebalance")
 
-	s.throttle(0)
-	require.Equal(t, cluster.Complete, s.finish(id).Outcome)
+	m.throttle(0)
+	require.Equal(t, cluster.Complete, m.finish(id).Outcome)
 	p.shows("#progress", "Last rebalance: complete", "64 of 64 moves")
 	p.shows("#heat-nodes", "n3\n32+32")
 	p.shows("#event-list", "The rebalance has ended: complete; moves: 64")
 	p.shows("#headline", "All is well")
 
-	_, err := s.api.DeleteBucket(t.Context(), "orders", client.Erase{Confirm: true})
+	_, err := m.api.DeleteBucket(t.Context(), "orders", client.Erase{Confirm: true})
 	require.NoError(t, err)
 	p.shows("#vbuckets", "There is no bucket yet")
 }
 
 func TestThePageIsSteeredByKeyboard(t *testing.T) {
-	s := newSite(t, "shop")
-	p := open(t, "http://"+s.addr)
+	m := newTestManager(t, "shop")
+	p := open(t, "http://"+m.addr)
 	p.shows("#sign-in", "Sign in")
 	p.press("not the right token", kb.Enter)
 	p.shows("#refused", "does not know this token")
@@ -77,17 +77,17 @@ func TestThePageIsSteeredByKeyboard(t *testing.T) {
 
 	p.tabTo("#heat-cells")
 	p.press(kb.End, kb.ArrowLeft, kb.Enter)
-	chains, err := s.api.Map(t.Context(), "orders")
+	chains, err := m.api.Map(t.Context(), "orders")
 	require.NoError(t, err)
 	p.shows("#chosen", fmt.Sprintf("vb 126: active on %s, replicated to %s", chains[126][0], chains[126][1]))
 	p.shows("#explanation", "Clients can use vb 126")
 
-	id := s.grow(slowly, "")
+	id := m.grow(slowly, "")
 	p.shows("#pause", "Pause")
 	p.tabTo("#pause")
 	p.press(kb.Enter)
 	p.shows("#findings", "the rebalance is paused", "shearpin resume")
-	assert.Equal(t, cluster.Paused, s.status().State)
+	assert.Equal(t, cluster.Paused, m.status().State)
 	p.press(" ") // it has kept the focus through all updates
 	p.shows("#progress", "rebalancing")
 
@@ -96,12 +96,12 @@ func TestThePageIsSteeredByKeyboard(t *testing.T) {
 	p.shows("#confirm", "Stop the rebalance?")
 	p.press(kb.Enter) // one press too many, which must not confirm it
 	p.shows("#confirm", "(hidden)")
-	assert.Equal(t, cluster.Rebalancing, s.status().State)
+	assert.Equal(t, cluster.Rebalancing, m.status().State)
 	p.tabTo("#stop")
 	p.press(kb.Enter)
 	p.tabTo("#reason")
 	p.press("too slow & late", kb.Enter)
-	assert.Equal(t, cluster.Stopped, s.finish(id).Outcome)
+	assert.Equal(t, cluster.Stopped, m.finish(id).Outcome)
 	p.shows("#event-list", "/stop: too slow & late")
 	p.shows("#findings", "the last rebalance did not finish: stopped", "Continue the rebalance")
 
@@ -117,10 +117,10 @@ func TestThePageIsSteeredByKeyboard(t *testing.T) {
 }
 
 func TestThePageExplainsACrash(t *testing.T) {
-	s := newSite(t, "shop")
-	s.plan.Arm()
-	require.Equal(t, cluster.Failed, s.finish(s.grow(0, "")).Outcome)
-	p := open(t, "http://"+s.addr+"/#token="+readerToken) // only now, as an operator would
+	m := newTestManager(t, "shop")
+	m.plan.Arm()
+	require.Equal(t, cluster.Failed, m.finish(m.grow(0, "")).Outcome)
+	p := open(t, "http://"+m.addr+"/#token="+readerToken) // only now, as an operator would
 	p.shows("#findings", "the last rebalance did not finish: failed", "because consumer connection crashed", "unexpected_stream_end", "shearpin rebalance")
 	p.shows("#crashes", "replication of orders", "unexpected_stream_end", "DCP_STREAM_END", "open → crashed")
 	p.shows("#timeline", "ended at step")
@@ -128,9 +128,9 @@ func TestThePageExplainsACrash(t *testing.T) {
 }
 
 func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
-	s := newSite(t, "shop")
-	p := s.page(adminToken)
-	require.NoError(t, s.nodes[1].Close())
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
+	require.NoError(t, m.nodes[1].Close())
 	p.shows("#findings .finding", "Critical", "With n1 down, clients cannot use 43 vbuckets")
 	p.shows(".advice", "shearpin failover n1")
 	p.shows("#node-list", "down, refused")
@@ -142,11 +142,11 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 	p.holds(`/^1 problem · shop/.test(document.title)`)
 	p.readable("dead-node")
 
-	_, err := s.api.Failover(t.Context(), cluster.FailoverRequest{Nodes: []string{"n1"}})
+	_, err := m.api.Failover(t.Context(), cluster.FailoverRequest{Nodes: []string{"n1"}})
 	require.NoError(t, err)
 	p.shows("#findings", "n1 was failed over", "too few replicas")
 	var metrics strings.Builder
-	require.NoError(t, s.api.Metrics(t.Context(), &metrics))
+	require.NoError(t, m.api.Metrics(t.Context(), &metrics))
 	assert.Contains(t, metrics.String(), `shearpin_node_failed_over{node="n1"} 1`, "alerts would go on, although the node was given up")
 	p.shows("#findings .finding", "Critical", "cannot accept durable writes")
 	assert.NotContains(t, value[string](p, `document.querySelector("#findings").textContent`), "With n1 down")
@@ -154,11 +154,11 @@ func TestThePageSaysWhatToDoAboutADeadNode(t *testing.T) {
 
 // All nodes are up, and in a maintenance window the janitor reports nothing.
 func TestThePageShowsABrokenReplication(t *testing.T) {
-	s := newSite(t, "shop")
-	p := s.page(adminToken)
-	_, err := s.api.StartMaintenance(t.Context(), time.Hour)
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
+	_, err := m.api.StartMaintenance(t.Context(), time.Hour)
 	require.NoError(t, err)
-	cut, err := s.faults.Add(fault.Rule{Match: fault.Match{Role: fault.Consumer}, Do: fault.Cut{}})
+	cut, err := m.faults.Add(fault.Rule{Match: fault.Match{Role: fault.Consumer}, Do: fault.Cut{}})
 	require.NoError(t, err)
 	p.shows("#findings", "orders: the replication from n0 to n1 is", "replicas fall behind")
 	cut.Remove()
@@ -167,36 +167,36 @@ func TestThePageShowsABrokenReplication(t *testing.T) {
 
 // Old figures must not look like current ones.
 func TestThePageSaysWhenItsManagerIsGone(t *testing.T) {
-	s := newSite(t, "shop")
-	p := s.page(adminToken)
-	require.NoError(t, s.manager.Process.Signal(syscall.SIGSTOP))
+	m := newTestManager(t, "shop")
+	p := m.page(adminToken)
+	require.NoError(t, m.manager.Process.Signal(syscall.SIGSTOP))
 	p.shows("#connection", "The manager does not answer", "The data shown is from")
 	assert.Equal(t, "No connection · Shearpin", value[string](p, "document.title"))
-	require.NoError(t, s.manager.Process.Signal(syscall.SIGCONT))
+	require.NoError(t, m.manager.Process.Signal(syscall.SIGCONT))
 	p.shows("#connection", "(hidden)")
 
-	kill(s.manager)
+	kill(m.manager)
 	p.shows("#connection", "The manager does not answer")
-	s.start("shop")
+	m.start("shop")
 	p.shows("#connection", "(hidden)")
-	_, err := s.api.AddNode(t.Context(), s.node(3))
+	_, err := m.api.AddNode(t.Context(), m.node(3))
 	require.NoError(t, err)
 	p.shows("#findings", "the cluster is not balanced")
 }
 
 func TestThePageHasTheRolesOfTheAPI(t *testing.T) {
-	s := newSite(t, "shop")
-	p := s.page(readerToken)
+	m := newTestManager(t, "shop")
+	p := m.page(readerToken)
 	p.shows("#viewer", "oncall (read only)")
-	s.grow(slowly, "")
+	m.grow(slowly, "")
 	p.shows("#pause", "Pause")
 	assert.True(t, value[bool](p, `document.querySelector("#pause").disabled && document.querySelector("#stop").disabled`))
 	value[bool](p, `(b => (b.disabled = false, b.click(), true))(document.querySelector("#pause"))`)
 	p.shows("#steered", "Could not pause", "this needs admin")
-	assert.Equal(t, cluster.Rebalancing, s.status().State)
+	assert.Equal(t, cluster.Rebalancing, m.status().State)
 
-	s.write("reader.token", "another-token-from-now-on")
-	_, err := s.api.Reload(t.Context())
+	m.write("reader.token", "another-token-from-now-on")
+	_, err := m.api.Reload(t.Context())
 	require.NoError(t, err)
 	p.shows("#sign-in", "does not know this token")
 	p.shows("main", "(hidden)")
@@ -204,16 +204,16 @@ func TestThePageHasTheRolesOfTheAPI(t *testing.T) {
 
 func TestThePageShowsNamesAsText(t *testing.T) {
 	const markup = `<img/src=x/onerror="window.ran=1"><b>x</b>`
-	s := newSite(t, markup+" cluster")
-	p := s.page(adminToken)
-	odd := s.startNode(markup + strings.Repeat("long", 10))
+	m := newTestManager(t, markup+" cluster")
+	p := m.page(adminToken)
+	odd := m.startNode(markup + strings.Repeat("long", 10))
 	odd.Group = "</td>" + markup
-	for _, node := range []cluster.Node{odd, s.startNode("__proto__")} {
-		_, err := s.api.AddNode(t.Context(), node)
+	for _, node := range []cluster.Node{odd, m.startNode("__proto__")} {
+		_, err := m.api.AddNode(t.Context(), node)
 		require.NoError(t, err)
 	}
-	require.Equal(t, cluster.Complete, s.finish(s.grow(0, "\n\nevent: status\ndata: {}\n\n"+markup)).Outcome)
-	require.NoError(t, s.nodes[4].Close())
+	require.Equal(t, cluster.Complete, m.finish(m.grow(0, "\n\nevent: status\ndata: {}\n\n"+markup)).Outcome)
+	require.NoError(t, m.nodes[4].Close())
 
 	p.shows("h1", markup+" cluster")
 	p.shows("#node-list", odd.Name, odd.Group, "__proto__")
@@ -229,17 +229,17 @@ func TestThePageShowsNamesAsText(t *testing.T) {
 
 // The operator is signed in, and visits another site in the same tab. That one even knows the token.
 func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
-	s := newSite(t, "shop")
-	s.grow(slowly, "")
-	p := open(t, "http://"+s.addr+"/#token="+url.QueryEscape(adminToken))
+	m := newTestManager(t, "shop")
+	m.grow(slowly, "")
+	p := open(t, "http://"+m.addr+"/#token="+url.QueryEscape(adminToken))
 	p.shows("#pause", "Pause")
-	pause := "http://" + s.addr + "/api/v1/rebalances/current/pause"
+	pause := "http://" + m.addr + "/api/v1/rebalances/current/pause"
 	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		fmt.Fprintf(w, `<!doctype html><form method="post" enctype="text/plain" action=%q><button>Win</button></form><iframe src="http://%s"></iframe>`, pause, s.addr)
+		fmt.Fprintf(w, `<!doctype html><form method="post" enctype="text/plain" action=%q><button>Win</button></form><iframe src="http://%s"></iframe>`, pause, m.addr)
 	}))
 	defer other.Close()
 	p.do(chromedp.Navigate(other.URL))
-	require.Eventually(t, p.unframed.Load, patience, often, "the page may be shown in a frame")
+	require.Eventually(t, p.unframed.Load, testTimeout, often, "the page may be shown in a frame")
 
 	withToken := fmt.Sprintf(`{method: "POST", headers: {"Content-Type": "application/json", Authorization: "Bearer " + unescape(encodeURI(%q))}}`, adminToken)
 	for _, options := range []string{withToken, `{method: "POST", mode: "no-cors", credentials: "include"}`} {
@@ -249,10 +249,10 @@ func TestThePageOfAnotherSiteChangesNothing(t *testing.T) {
 	p.shows("body", "cross-site requests are refused")
 
 	// After DNS rebinding, another site's requests to this machine count as same-origin.
-	_, _ = chromedp.RunResponse(p.ctx, chromedp.Navigate("http://"+strings.Replace(s.addr, "127.0.0.1", "rebound.test", 1)))
+	_, _ = chromedp.RunResponse(p.ctx, chromedp.Navigate("http://"+strings.Replace(m.addr, "127.0.0.1", "rebound.test", 1)))
 	p.shows("body", "is not this machine")
 	assert.Equal(t, http.StatusForbidden, value[int](p, fmt.Sprintf(`fetch("/api/v1/rebalances/current/pause", %s).then((answer) => answer.status)`, withToken)))
-	assert.Equal(t, cluster.Rebalancing, s.status().State)
+	assert.Equal(t, cluster.Rebalancing, m.status().State)
 }
 
 // The demo has agents, so restarts and flight recorders come from other processes.
@@ -304,20 +304,20 @@ func TestThePageOfTheDemo(t *testing.T) {
 
 // With more nodes than the window has room for, the map scrolls, and its rows must stay beside their labels.
 func TestThePageOfALargeClusterBlamesTheRightNode(t *testing.T) {
-	s := &site{T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 20}
-	for i := range s.members {
-		s.startNode(fmt.Sprintf("kv%d", i))
+	m := &testManager{T: t, dir: t.TempDir(), addr: "127.0.0.1:0", plan: fault.New(fault.Options{Kind: fault.EarlyStreamEnd}), members: 40, buckets: 20}
+	for i := range m.members {
+		m.startNode(fmt.Sprintf("kv%d", i))
 	}
-	s.open("shop")
-	p := open(t, "http://"+s.addr+"/#token="+readerToken)
+	m.open("shop")
+	p := open(t, "http://"+m.addr+"/#token="+readerToken)
 	p.shows("#verdict", "All is well", "40 nodes, 20 buckets")
 	p.look(1440, "light")
 	p.picture("large")
-	require.NoError(t, s.nodes[33].Close())
+	require.NoError(t, m.nodes[33].Close())
 	p.shows("#findings", "With kv33", "20 buckets are affected", "the janitor can't repair")
 	p.shows("#headline", "1 problem")
 	p.shows("#node-list tbody tr", "kv33", "down", "was")
-	for row := range s.members {
+	for row := range m.members {
 		if value[bool](p, painted(row, "broken")) {
 			assert.Equal(t, "kv33", value[string](p, fmt.Sprintf(`(() => {
 				const box = document.querySelector("#heat-cells canvas").getBoundingClientRect(), y = box.top + box.height * (%d + 0.5) / 40;

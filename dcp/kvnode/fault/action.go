@@ -22,15 +22,15 @@ type Action interface {
 	fmt.Stringer
 	// check reports whether the action makes sense for the frames of a match.
 	check(m Match) error
-	// received applies the action to a frame that the node has read, sent to one that it is about to write. An error
+	// handleReceived applies the action to a frame that the node has read, sent to one that it is about to write. An error
 	// ends the connection.
-	received(t *tap, f *Fault, s *sight) error
-	sent(t *tap, f *Fault, s *sight) error
+	handleReceived(t *tap, f *Fault, of *observedFrame) error
+	handleSent(t *tap, f *Fault, of *observedFrame) error
 }
 
-// stalled delays a connection in one direction; later frames wait too.
-func (t *tap) stalled(f *Fault, s *sight, d time.Duration) {
-	if s.way == Received {
+// stall delays a connection in one direction; later frames wait too.
+func (t *tap) stall(f *Fault, of *observedFrame, d time.Duration) {
+	if of.way == Received {
 		t.s.Settle()
 	}
 	f.wait(d, t.s.Done())
@@ -45,11 +45,13 @@ func (d Delay) String() string { return fmt.Sprintf("delay for %v", d.For) }
 
 func (d Delay) check(Match) error { return positive("Do.For", d.For) }
 
-func (d Delay) received(t *tap, f *Fault, s *sight) error { return d.sent(t, f, s) }
+func (d Delay) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	return d.handleSent(t, f, of)
+}
 
-func (d Delay) sent(t *tap, f *Fault, s *sight) error {
-	t.stalled(f, s, d.For)
-	return t.pass(s)
+func (d Delay) handleSent(t *tap, f *Fault, of *observedFrame) error {
+	t.stall(f, of, d.For)
+	return t.pass(of)
 }
 
 func positive(field string, d time.Duration) error {
@@ -80,9 +82,9 @@ func (Drop) String() string { return "drop" }
 
 func (Drop) check(Match) error { return nil }
 
-func (Drop) received(*tap, *Fault, *sight) error { return nil }
+func (Drop) handleReceived(*tap, *Fault, *observedFrame) error { return nil }
 
-func (Drop) sent(*tap, *Fault, *sight) error { return nil }
+func (Drop) handleSent(*tap, *Fault, *observedFrame) error { return nil }
 
 // Duplicate repeats a frame once, or Copies times.
 type Duplicate struct {
@@ -96,11 +98,13 @@ func (d Duplicate) String() string { return fmt.Sprintf("duplicate %d times", ma
 
 func (d Duplicate) check(Match) error { return atMost("Do.Copies", d.Copies, maxCopies) }
 
-func (d Duplicate) received(t *tap, f *Fault, s *sight) error { return d.sent(t, f, s) }
+func (d Duplicate) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	return d.handleSent(t, f, of)
+}
 
-func (d Duplicate) sent(t *tap, _ *Fault, s *sight) error {
+func (d Duplicate) handleSent(t *tap, _ *Fault, of *observedFrame) error {
 	for range max(d.Copies, 1) + 1 {
-		if err := t.pass(s); err != nil {
+		if err := t.pass(of); err != nil {
 			return err
 		}
 	}
@@ -126,14 +130,16 @@ func (h Hold) check(Match) error {
 	return cmp.Or(notNegative("Do.AtMost", h.AtMost), h.Until.check("Do.Until"))
 }
 
-func (h Hold) received(t *tap, f *Fault, s *sight) error { return h.sent(t, f, s) }
+func (h Hold) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	return h.handleSent(t, f, of)
+}
 
-func (h Hold) sent(t *tap, f *Fault, s *sight) error {
-	if s.way == Received {
+func (h Hold) handleSent(t *tap, f *Fault, of *observedFrame) error {
+	if of.way == Received {
 		t.s.Settle()
 	}
-	f.hold(s.turn, h.AtMost, t.s.Done())
-	return t.pass(s)
+	f.hold(of.turn, h.AtMost, t.s.Done())
+	return t.pass(of)
 }
 
 // hold waits until the number of matching frames has reached turn.
@@ -165,19 +171,19 @@ type StopReading struct{}
 
 func (StopReading) String() string { return "stop reading" }
 
-func (StopReading) check(m Match) error { return only(m, Received) }
+func (StopReading) check(m Match) error { return requireDirection(m, Received) }
 
 func (StopReading) adapt(m *Match) { m.Direction = Received }
 
-func (StopReading) received(t *tap, f *Fault, s *sight) error {
-	t.stalled(f, s, 0)
-	return t.pass(s)
+func (StopReading) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	t.stall(f, of, 0)
+	return t.pass(of)
 }
 
-func (StopReading) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (StopReading) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// only rejects a match for the other direction.
-func only(m Match, way Direction) error {
+// requireDirection rejects a match for the other direction.
+func requireDirection(m Match, way Direction) error {
 	if m.Direction == way.opposite() {
 		return &RuleError{"Match.Direction", m.Direction, fmt.Sprintf("this action is for frames %v", way)}
 	}
@@ -220,14 +226,14 @@ func (p Pause) pause(t *tap, f *Fault) {
 	}
 }
 
-func (p Pause) received(t *tap, f *Fault, s *sight) error {
+func (p Pause) handleReceived(t *tap, f *Fault, of *observedFrame) error {
 	t.s.Settle()
 	p.pause(t, f)
-	return t.pass(s)
+	return t.pass(of)
 }
 
-func (p Pause) sent(t *tap, f *Fault, s *sight) error {
-	err := t.pass(s)
+func (p Pause) handleSent(t *tap, f *Fault, of *observedFrame) error {
+	err := t.pass(of)
 	p.pause(t, f)
 	return err
 }
@@ -253,18 +259,20 @@ func (a Answer) adapt(m *Match) {
 	}
 }
 
-func (a Answer) applies(s *sight, _ *Match) bool { return s.way == Received || s.frame.IsResponse() }
+func (a Answer) applies(of *observedFrame, _ *Match) bool {
+	return of.way == Received || of.frame.IsResponse()
+}
 
-func (a Answer) received(t *tap, f *Fault, s *sight) error {
-	if s.frame.IsResponse() {
-		return a.sent(t, f, s)
+func (a Answer) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	if of.frame.IsResponse() {
+		return a.handleSent(t, f, of)
 	}
-	t.s.Reply(mcbp.Response(s.frame, a.Status).Frame())
+	t.s.Reply(mcbp.Response(of.frame, a.Status).Frame())
 	return nil
 }
 
-func (a Answer) sent(t *tap, _ *Fault, s *sight) error {
-	return t.passAs(s, mcbp.Response(s.frame, a.Status).Frame())
+func (a Answer) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	return t.passAs(of, mcbp.Response(of.frame, a.Status).Frame())
 }
 
 // NoAnswer lets the node handle a request and suppresses the answer.
@@ -280,28 +288,28 @@ func (NoAnswer) check(m Match) error {
 	case m.Statuses != nil:
 		return &RuleError{"Match.Statuses", m.Statuses, why}
 	}
-	return only(m, Received)
+	return requireDirection(m, Received)
 }
 
 func (NoAnswer) adapt(m *Match) { m.Direction, m.Frames = Received, Requests }
 
-func (NoAnswer) received(t *tap, _ *Fault, s *sight) error {
-	t.memory.mute(s.frame)
-	return t.pass(s)
+func (NoAnswer) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
+	t.memory.mute(of.frame)
+	return t.pass(of)
 }
 
-func (NoAnswer) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (NoAnswer) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-// sending is embedded by actions that corrupt a frame on its way to the wire.
-type sending struct{}
+// sendOnly is embedded by actions that corrupt a frame on its way to the wire.
+type sendOnly struct{}
 
-func (sending) adapt(m *Match) { m.Direction = Sent }
+func (sendOnly) adapt(m *Match) { m.Direction = Sent }
 
-func (sending) received(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (sendOnly) handleReceived(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
 // Trickle sends a frame a few bytes at a time.
 type Trickle struct {
-	sending
+	sendOnly
 	// Bytes is the number of bytes per write; 0 means 1.
 	Bytes int
 	// Every is the interval between writes; 0 means 1 ms.
@@ -315,23 +323,23 @@ func (a Trickle) String() string {
 func (a Trickle) every() time.Duration { return cmp.Or(a.Every, time.Millisecond) }
 
 func (a Trickle) check(m Match) error {
-	return cmp.Or(notNegative("Do.Bytes", a.Bytes), notNegative("Do.Every", a.Every), only(m, Sent))
+	return cmp.Or(notNegative("Do.Bytes", a.Bytes), notNegative("Do.Every", a.Every), requireDirection(m, Sent))
 }
 
-func (a Trickle) sent(t *tap, f *Fault, s *sight) error {
-	rest := s.frame
+func (a Trickle) handleSent(t *tap, f *Fault, of *observedFrame) error {
+	rest := of.frame
 	for n := max(a.Bytes, 1); len(rest) > n; rest = rest[n:] {
 		if err := t.s.Write(rest[:n]); err != nil {
 			return err
 		}
 		f.wait(a.every(), t.s.Done())
 	}
-	return t.passAs(s, rest)
+	return t.passAs(of, rest)
 }
 
 // Garbage sends random bytes instead of a frame. The bytes are the same in every run of a script.
 type Garbage struct {
-	sending
+	sendOnly
 	// Bytes is how many bytes to send; 0 means the length of the frame.
 	Bytes int
 }
@@ -347,12 +355,12 @@ func (a Garbage) String() string {
 }
 
 func (a Garbage) check(m Match) error {
-	return cmp.Or(atMost("Do.Bytes", a.Bytes, maxGarbage), only(m, Sent))
+	return cmp.Or(atMost("Do.Bytes", a.Bytes, maxGarbage), requireDirection(m, Sent))
 }
 
-func (a Garbage) sent(t *tap, f *Fault, s *sight) error {
-	n := cmp.Or(a.Bytes, len(s.frame))
-	random := rand.NewChaCha8([32]byte{byte(f.script.seed), byte(f.id), byte(s.turn)})
+func (a Garbage) handleSent(t *tap, f *Fault, of *observedFrame) error {
+	n := cmp.Or(a.Bytes, len(of.frame))
+	random := rand.NewChaCha8([32]byte{byte(f.script.seed), byte(f.id), byte(of.turn)})
 	scrap := make([]byte, n)
 	_, _ = random.Read(scrap) // never fails
 	scrap[0] &= 0x7f          // 0xxxxxxx
@@ -361,21 +369,21 @@ func (a Garbage) sent(t *tap, f *Fault, s *sight) error {
 }
 
 // Damage inverts the last byte of a frame, such as the data in an answer to GET_FILE_FRAGMENT.
-type Damage struct{ sending }
+type Damage struct{ sendOnly }
 
 func (Damage) String() string { return "damage" }
 
-func (Damage) check(m Match) error { return only(m, Sent) }
+func (Damage) check(m Match) error { return requireDirection(m, Sent) }
 
-func (Damage) sent(t *tap, _ *Fault, s *sight) error {
-	damaged := slices.Clone(s.frame)
+func (Damage) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	damaged := slices.Clone(of.frame)
 	damaged[len(damaged)-1] ^= 0xff
-	return t.passAs(s, damaged)
+	return t.passAs(of, damaged)
 }
 
 // Truncate sends the first bytes of a frame, and then closes the connection.
 type Truncate struct {
-	sending
+	sendOnly
 	// Bytes is the number of bytes to send, at most the whole frame. 0 means all but the last byte.
 	Bytes int
 }
@@ -388,12 +396,12 @@ func (a Truncate) String() string {
 }
 
 func (a Truncate) check(m Match) error {
-	return cmp.Or(notNegative("Do.Bytes", a.Bytes), only(m, Sent))
+	return cmp.Or(notNegative("Do.Bytes", a.Bytes), requireDirection(m, Sent))
 }
 
-func (a Truncate) sent(t *tap, _ *Fault, s *sight) error {
-	n := cmp.Or(a.Bytes, len(s.frame)-1)
-	if err := t.s.Write(s.frame[:min(n, len(s.frame))]); err != nil {
+func (a Truncate) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	n := cmp.Or(a.Bytes, len(of.frame)-1)
+	if err := t.s.Write(of.frame[:min(n, len(of.frame))]); err != nil {
 		return err
 	}
 	t.s.Finish()
@@ -402,7 +410,7 @@ func (a Truncate) sent(t *tap, _ *Fault, s *sight) error {
 
 // HugeLength sends a frame whose header claims a huge body. The body itself is unchanged.
 type HugeLength struct {
-	sending
+	sendOnly
 	// Body is the claimed length in bytes; 0 means 4 GiB minus one.
 	Body uint32
 }
@@ -411,12 +419,12 @@ func (a HugeLength) String() string { return fmt.Sprintf("a body of %d bytes", a
 
 func (a HugeLength) body() uint32 { return cmp.Or(a.Body, math.MaxUint32) }
 
-func (a HugeLength) check(m Match) error { return only(m, Sent) }
+func (a HugeLength) check(m Match) error { return requireDirection(m, Sent) }
 
-func (a HugeLength) sent(t *tap, _ *Fault, s *sight) error {
-	f := slices.Clone(s.frame)
+func (a HugeLength) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	f := slices.Clone(of.frame)
 	binary.BigEndian.PutUint32(f[8:], a.body())
-	return t.passAs(s, f)
+	return t.passAs(of, f)
 }
 
 // Opaque replaces a frame's opaque.
@@ -428,9 +436,13 @@ func (a Opaque) String() string { return fmt.Sprintf("opaque %v", a.To) }
 
 func (a Opaque) check(Match) error { return nil }
 
-func (a Opaque) received(t *tap, f *Fault, s *sight) error { return a.sent(t, f, s) }
+func (a Opaque) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	return a.handleSent(t, f, of)
+}
 
-func (a Opaque) sent(t *tap, _ *Fault, s *sight) error { return t.passAs(s, withOpaque(s.frame, a.To)) }
+func (a Opaque) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	return t.passAs(of, withOpaque(of.frame, a.To))
+}
 
 func withOpaque(f mcbp.Frame, o mcbp.Opaque) mcbp.Frame {
 	f = slices.Clone(f)
@@ -446,12 +458,14 @@ func (StaleOpaque) String() string { return "stale opaque" }
 
 func (StaleOpaque) check(Match) error { return nil }
 
-func (StaleOpaque) applies(s *sight, _ *Match) bool { return s.hasBefore }
+func (StaleOpaque) applies(of *observedFrame, _ *Match) bool { return of.hasBefore }
 
-func (a StaleOpaque) received(t *tap, f *Fault, s *sight) error { return a.sent(t, f, s) }
+func (a StaleOpaque) handleReceived(t *tap, f *Fault, of *observedFrame) error {
+	return a.handleSent(t, f, of)
+}
 
-func (StaleOpaque) sent(t *tap, _ *Fault, s *sight) error {
-	return t.passAs(s, withOpaque(s.frame, s.before))
+func (StaleOpaque) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	return t.passAs(of, withOpaque(of.frame, of.before))
 }
 
 // errClosed ends a connection that a rule has closed.
@@ -503,15 +517,15 @@ func (c Close) close(t *tap) error {
 	return nil
 }
 
-func (c Close) received(t *tap, _ *Fault, s *sight) error {
+func (c Close) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
 	t.s.Settle()
 	if err := c.close(t); err != nil || c.How == FIN {
 		return err
 	}
-	return t.pass(s)
+	return t.pass(of)
 }
 
-func (c Close) sent(t *tap, _ *Fault, _ *sight) error { return c.close(t) }
+func (c Close) handleSent(t *tap, _ *Fault, _ *observedFrame) error { return c.close(t) }
 
 // Cut resets every matching connection at once, and every new one as soon as it matches, until the rule is removed. The
 // rule's Match must not have conditions on frames.
@@ -523,12 +537,12 @@ func (Cut) check(m Match) error { return m.checkNoFrames("Cut applies to connect
 
 func (Cut) adapt(m *Match) { m.Direction = Received }
 
-func (Cut) received(t *tap, _ *Fault, _ *sight) error {
+func (Cut) handleReceived(t *tap, _ *Fault, _ *observedFrame) error {
 	t.s.Reset()
 	return errClosed
 }
 
-func (Cut) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (Cut) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
 // cut resets an existing connection if it matches.
 func (f *Fault) cut(t *tap) bool {
@@ -536,8 +550,8 @@ func (f *Fault) cut(t *tap) bool {
 	if !f.match.fitsConnection(who) {
 		return false
 	}
-	s := sight{who: who}
-	if f.strike(s.connection()) == 0 {
+	of := observedFrame{who: who}
+	if f.strike(of.connection()) == 0 {
 		return false
 	}
 	t.s.Reset()
@@ -545,9 +559,9 @@ func (f *Fault) cut(t *tap) bool {
 }
 
 // connection is the record of a fault that was not caused by a frame.
-func (s *sight) connection() Strike {
+func (of *observedFrame) connection() Strike {
 	return Strike{
-		Node: s.who.node, Bucket: s.who.bucket, Connection: s.who.name, Peer: s.who.peer, Role: s.who.role, VBucket: -1,
+		Node: of.who.node, Bucket: of.who.bucket, Connection: of.who.name, Peer: of.who.peer, Role: of.who.role, VBucket: -1,
 	}
 }
 
@@ -576,29 +590,29 @@ func (a EndStream) check(m Match) error {
 
 func (EndStream) adapt(m *Match) { m.Role = Producer }
 
-func (EndStream) applies(s *sight, _ *Match) bool { return s.vb >= 0 }
+func (EndStream) applies(of *observedFrame, _ *Match) bool { return of.vb >= 0 }
 
-func (a EndStream) received(t *tap, _ *Fault, s *sight) error {
+func (a EndStream) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
 	if a.Before {
-		t.s.EndStream(uint16(s.vb), a.Reason)
-		return t.pass(s)
+		t.s.EndStream(uint16(of.vb), a.Reason)
+		return t.pass(of)
 	}
-	err := t.pass(s)
-	t.s.EndStream(uint16(s.vb), a.Reason)
+	err := t.pass(of)
+	t.s.EndStream(uint16(of.vb), a.Reason)
 	return err
 }
 
-func (a EndStream) sent(t *tap, _ *Fault, s *sight) error {
-	vb, f := uint16(s.vb), s.frame
+func (a EndStream) handleSent(t *tap, _ *Fault, of *observedFrame) error {
+	vb, f := uint16(of.vb), of.frame
 	opaque, ok := t.s.DropStream(vb)
 	if !ok {
-		return t.pass(s)
+		return t.pass(of)
 	}
 	t.memory.end(vb, opaque)
 	end := mcbp.Frame(mcbp.StreamEnd{VBucket: vb, Opaque: opaque, Reason: a.Reason}.Append(nil))
 	t.s.Sent(int64(mcbp.FlowControlCost(end)))
 	if !a.Before {
-		if err := t.pass(s); err != nil {
+		if err := t.pass(of); err != nil {
 			return err
 		}
 		return t.s.Write(end)
@@ -610,7 +624,7 @@ func (a EndStream) sent(t *tap, _ *Fault, s *sight) error {
 		t.s.Sent(-int64(mcbp.FlowControlCost(f)))
 		return nil
 	}
-	return t.pass(s)
+	return t.pass(of)
 }
 
 // RefuseRollback makes a consumer refuse to roll back: when the producer answers a STREAM_REQ with a rollback, the consumer acts as if the producer
@@ -626,7 +640,7 @@ func (RefuseRollback) check(m Match) error {
 	if m.Role != AnyRole && m.Role != Consumer {
 		return &RuleError{"Match.Role", m.Role, "only consumers roll back"}
 	}
-	return only(m, Received)
+	return requireDirection(m, Received)
 }
 
 func (RefuseRollback) adapt(m *Match) {
@@ -634,11 +648,11 @@ func (RefuseRollback) adapt(m *Match) {
 	m.Opcodes, m.Statuses = []mcbp.Opcode{mcbp.OpDCPStreamReq}, []mcbp.Status{mcbp.StatusRollback}
 }
 
-func (a RefuseRollback) received(t *tap, _ *Fault, s *sight) error {
-	return t.passAs(s, mcbp.Response(s.frame, cmp.Or(a.Status, mcbp.StatusInternalError)).Frame())
+func (a RefuseRollback) handleReceived(t *tap, _ *Fault, of *observedFrame) error {
+	return t.passAs(of, mcbp.Response(of.frame, cmp.Or(a.Status, mcbp.StatusInternalError)).Frame())
 }
 
-func (RefuseRollback) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (RefuseRollback) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
 // Seqnos makes a node report wrong seqnos. It adds By to the seqnos in answers to GET_ALL_VB_SEQNOS, STAT and GET_FAILOVER_LOG, and in the failover
 // logs that answer a STREAM_REQ. Results below 0 become 0. If an answer covers many vbuckets, only the vbuckets that the rule matches are changed. An
@@ -653,7 +667,7 @@ func (a Seqnos) check(m Match) error {
 	if a.By == 0 {
 		return &RuleError{"Do.By", 0, "must not be 0"}
 	}
-	return only(m, Sent)
+	return requireDirection(m, Sent)
 }
 
 func (a Seqnos) adapt(m *Match) {
@@ -665,17 +679,17 @@ func (a Seqnos) adapt(m *Match) {
 	}
 }
 
-func (a Seqnos) applies(s *sight, m *Match) bool { return a.lie(s, m.VBuckets) != nil }
+func (a Seqnos) applies(of *observedFrame, m *Match) bool { return a.falsify(of, m.VBuckets) != nil }
 
-func (a Seqnos) received(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (a Seqnos) handleReceived(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-func (a Seqnos) sent(t *tap, f *Fault, s *sight) error {
-	return t.passAs(s, a.lie(s, f.match.VBuckets))
+func (a Seqnos) handleSent(t *tap, f *Fault, of *observedFrame) error {
+	return t.passAs(of, a.falsify(of, f.match.VBuckets))
 }
 
-// lie returns the falsified answer, or nil if there is nothing to change.
-func (a Seqnos) lie(s *sight, vbs []uint16) mcbp.Frame {
-	f := s.frame
+// falsify returns the falsified answer, or nil if there is nothing to change.
+func (a Seqnos) falsify(of *observedFrame, vbs []uint16) mcbp.Frame {
+	f := of.frame
 	if f.Status() != mcbp.StatusSuccess {
 		return nil
 	}
@@ -706,7 +720,7 @@ func (a Seqnos) lie(s *sight, vbs []uint16) mcbp.Frame {
 		p.Value, changed = strconv.AppendUint(nil, a.shift(seqno), 10), true
 	default:
 		log, err := mcbp.ParseFailoverLog(f.Value())
-		if err != nil || !about(s.vb) {
+		if err != nil || !about(of.vb) {
 			return nil
 		}
 		for i := range log {
@@ -765,9 +779,9 @@ func (a SlowDisk) check(m Match) error {
 	return cmp.Or(notNegative("Do.For", a.For), m.checkDisk("SlowDisk"))
 }
 
-func (SlowDisk) received(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (SlowDisk) handleReceived(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-func (SlowDisk) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (SlowDisk) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
 // FullDisk makes a node's writes to disk fail for lack of space until the rule is removed. The unwritten data stays in
 // memory. The rule's Match may only name nodes and buckets.
@@ -777,9 +791,9 @@ func (FullDisk) String() string { return "a disk that is full" }
 
 func (FullDisk) check(m Match) error { return m.checkDisk("FullDisk") }
 
-func (FullDisk) received(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (FullDisk) handleReceived(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
-func (FullDisk) sent(t *tap, _ *Fault, s *sight) error { return t.pass(s) }
+func (FullDisk) handleSent(t *tap, _ *Fault, of *observedFrame) error { return t.pass(of) }
 
 // onDisk reports whether an action is for accesses to the disk, not for frames.
 func onDisk(a Action) bool {
@@ -827,6 +841,6 @@ func (s *Script) DiskError(op kvnode.DiskOp) error {
 
 // strikeDisk decides whether an access to the disk gets the fault, and records it if so.
 func (f *Fault) strikeDisk(op kvnode.DiskOp) bool {
-	return wild(f.match.Node, op.Node) && wild(f.match.Bucket, op.Bucket) &&
+	return matchesPattern(f.match.Node, op.Node) && matchesPattern(f.match.Bucket, op.Bucket) &&
 		f.strike(Strike{Node: op.Node, Bucket: op.Bucket, VBucket: -1, Disk: op.Kind.String()}) > 0
 }

@@ -262,15 +262,15 @@ func (i *interceptor) Received(c kvnode.Connection, vb uint16, f mcbp.Frame) kvn
 	}
 	switch op := f.Opcode(); {
 	case op == mcbp.OpDCPOpen:
-		i.opened(s.link, c.Role)
+		i.handleOpened(s.link, c.Role)
 	case op == mcbp.OpDCPAddStream:
 		return i.addStream(s, f)
 	case op == mcbp.OpDCPCloseStream:
 		p.note(f.Opaque())
 	case op == mcbp.OpDCPStreamReq && c.Role == kvnode.RoleProducer:
-		return i.streamRequested(s, f.Opaque())
+		return i.handleStreamRequested(s, f.Opaque())
 	case op == mcbp.OpDCPStreamEnd && c.Role == kvnode.RoleConsumer:
-		return i.streamEnded(s, f.Opaque())
+		return i.handleStreamEnded(s, f.Opaque())
 	}
 	return kvnode.Action{}
 }
@@ -287,16 +287,16 @@ func (i *interceptor) Sending(c kvnode.Connection, vb uint16, f mcbp.Frame) kvno
 	case op == mcbp.OpDCPStreamEnd && !f.IsResponse():
 		return i.endingStream(s, f.Opaque())
 	case op == mcbp.OpDCPCloseStream && f.IsResponse() && c.Role == kvnode.RoleProducer:
-		i.closeAnswered(s, f.Status())
+		i.handleCloseAnswer(s, f.Status())
 	case op == mcbp.OpDCPAddStream && f.IsResponse():
 		return i.answeringAdd(s, f)
 	}
 	return kvnode.Action{}
 }
 
-// opened records which node has which end. A connection that is opened again has lost its streams, so the fault needs
+// handleOpened records which node has which end. A connection that is opened again has lost its streams, so the fault needs
 // another target.
-func (i *interceptor) opened(l link, role kvnode.Role) {
+func (i *interceptor) handleOpened(l link, role kvnode.Role) {
 	p := i.plan
 	if p.nodes[l] == nil {
 		p.nodes[l] = &ends{}
@@ -338,8 +338,8 @@ func (i *interceptor) strikeUnrequested() {
 	i.plan.strike(i.node, mcbp.Opaque{}, false, mcbp.Opaque{})
 }
 
-// streamRequested handles the STREAM_REQ that follows, at the producer.
-func (i *interceptor) streamRequested(s stream, opaque mcbp.Opaque) kvnode.Action {
+// handleStreamRequested handles the STREAM_REQ that follows, at the producer.
+func (i *interceptor) handleStreamRequested(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	chosen := p.target != nil && p.target.stream == s && !p.fired
 	if chosen {
@@ -352,7 +352,7 @@ func (i *interceptor) streamRequested(s stream, opaque mcbp.Opaque) kvnode.Actio
 	if p.opts.Kind != StaleStreamEnd {
 		return kvnode.Action{}
 	}
-	end, kept := p.stale.requested(s, opaque)
+	end, kept := p.stale.handleRequest(s, opaque)
 	if !kept {
 		return kvnode.Action{}
 	}
@@ -386,11 +386,11 @@ func (i *interceptor) endingStream(s stream, opaque mcbp.Opaque) kvnode.Action {
 	return kvnode.Action{}
 }
 
-// closeAnswered records, at the producer, that a stream was closed; its end is held back from now on.
-func (i *interceptor) closeAnswered(s stream, status mcbp.Status) {
+// handleCloseAnswer records, at the producer, that a stream was closed; its end is held back from now on.
+func (i *interceptor) handleCloseAnswer(s stream, status mcbp.Status) {
 	p := i.plan
 	if p.opts.Kind == StaleStreamEnd && p.armed && !p.fired && status == mcbp.StatusSuccess && p.strikes(s.vb) {
-		p.stale.closed(s)
+		p.stale.handleClosed(s)
 	}
 }
 
@@ -425,8 +425,8 @@ func (i *interceptor) answeringAdd(s stream, f mcbp.Frame) kvnode.Action {
 	return kvnode.Action{}
 }
 
-// streamEnded releases the late answer once its stream has ended.
-func (i *interceptor) streamEnded(s stream, opaque mcbp.Opaque) kvnode.Action {
+// handleStreamEnded releases the late answer once its stream has ended.
+func (i *interceptor) handleStreamEnded(s stream, opaque mcbp.Opaque) kvnode.Action {
 	p := i.plan
 	t := p.target
 	if p.opts.Kind != LateAnswer || t == nil || t.stream != s || t.opaque != opaque || t.answer == nil {
@@ -456,8 +456,8 @@ func newStaleEnds() staleEnds {
 	return staleEnds{opaques: map[stream]mcbp.Opaque{}, kept: map[stream]mcbp.Opaque{}, due: map[dueEnd]struct{}{}}
 }
 
-// closed starts holding back the end of the vbucket's stream.
-func (e *staleEnds) closed(s stream) {
+// handleClosed starts holding back the end of the vbucket's stream.
+func (e *staleEnds) handleClosed(s stream) {
 	if opaque, ok := e.opaques[s]; ok {
 		e.kept[s] = opaque
 		e.due[dueEnd{s, opaque}] = struct{}{}
@@ -470,8 +470,8 @@ func (e *staleEnds) keeps(s stream) bool {
 	return ok
 }
 
-// requested records the next stream, and releases the end of the previous one if it was held back.
-func (e *staleEnds) requested(s stream, opaque mcbp.Opaque) (end mcbp.StreamEnd, kept bool) {
+// handleRequest records the next stream, and releases the end of the previous one if it was held back.
+func (e *staleEnds) handleRequest(s stream, opaque mcbp.Opaque) (end mcbp.StreamEnd, kept bool) {
 	old, kept := e.kept[s]
 	delete(e.kept, s)
 	e.opaques[s] = opaque

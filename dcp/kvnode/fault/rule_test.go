@@ -76,11 +76,11 @@ func TestARuleRoundTrips(t *testing.T) {
 // An empty list matches nothing, in every field.
 func TestEmptyListsMatchNothing(t *testing.T) {
 	answer := (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpSet}).Frame()
-	s := &sight{way: Sent, frame: answer, vb: 7}
-	assert.True(t, (&Match{}).fitsFrame(s, false))
-	assert.False(t, (&Match{Opcodes: []mcbp.Opcode{}}).fitsFrame(s, false))
-	assert.False(t, (&Match{VBuckets: []uint16{}}).fitsFrame(s, false))
-	assert.False(t, (&Match{Statuses: []mcbp.Status{}}).fitsFrame(s, false))
+	of := &observedFrame{way: Sent, frame: answer, vb: 7}
+	assert.True(t, (&Match{}).fitsFrame(of, false))
+	assert.False(t, (&Match{Opcodes: []mcbp.Opcode{}}).fitsFrame(of, false))
+	assert.False(t, (&Match{VBuckets: []uint16{}}).fitsFrame(of, false))
+	assert.False(t, (&Match{Statuses: []mcbp.Status{}}).fitsFrame(of, false))
 	assert.False(t, SlowDisk{Kinds: []kvnode.DiskKind{}}.fits(kvnode.DiskRead))
 }
 
@@ -102,7 +102,7 @@ func TestPatterns(t *testing.T) {
 		{"replication:*->n1:*", "replication:n0->n1:default", true},
 		{"replication:*->n1:*", "replication:n1->n0:default", false},
 	} {
-		assert.Equal(t, c.fits, wild(c.pattern, c.name), "%q %q", c.pattern, c.name)
+		assert.Equal(t, c.fits, matchesPattern(c.pattern, c.name), "%q %q", c.pattern, c.name)
 	}
 }
 
@@ -118,8 +118,8 @@ func TestExhaustedRulesAreRemoved(t *testing.T) {
 	frame := (&mcbp.Packet{Opcode: mcbp.OpDCPMutation}).Frame()
 	assert.True(t, table.looks(Sent, frame))
 	assert.False(t, table.looks(Received, frame))
-	require.Same(t, f, table.strike(&sight{who: mine, way: Sent, frame: frame, vb: 0}))
-	assert.Nil(t, table.strike(&sight{who: mine, way: Sent, frame: frame, vb: 0}))
+	require.Same(t, f, table.strike(&observedFrame{who: mine, way: Sent, frame: frame, vb: 0}))
+	assert.Nil(t, table.strike(&observedFrame{who: mine, way: Sent, frame: frame, vb: 0}))
 	assert.Equal(t, [2]bool{true, true}, newTable(s.rules.Load(), mine).idle)
 }
 
@@ -130,7 +130,7 @@ func TestHoldsAreRemovedOnceReleased(t *testing.T) {
 	require.Equal(t, 1, f.strike(Strike{}))
 	require.Len(t, s.rules.Load().faults, 1, "somebody waits")
 	who := &identity{}
-	newTable(s.rules.Load(), who).passed(&sight{who: who, way: Sent, frame: (&mcbp.Packet{Opcode: 2}).Frame()})
+	newTable(s.rules.Load(), who).notifyPassed(&observedFrame{who: who, way: Sent, frame: (&mcbp.Packet{Opcode: 2}).Frame()})
 	assert.Empty(t, s.rules.Load().faults)
 }
 
@@ -149,35 +149,35 @@ func TestOldStrikesAreDiscarded(t *testing.T) {
 
 // The memory for one connection is bounded too.
 func TestRequestsWithoutAnswersAreForgotten(t *testing.T) {
-	m := newMemory()
+	h := newMemory()
 	for i := range uint32(3 * maxRequests) {
 		f := (&mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 7, Opaque: mcbp.OpaqueFromUint32(i)}).Frame()
-		m.know(&sight{way: Received, frame: f})
-		m.opaques(&sight{way: Received, frame: (&mcbp.Packet{Opcode: mcbp.OpDCPStreamReq, VBucket: uint16(i)}).Frame()})
-		m.mute(f)
-		m.end(7, f.Opaque())
-		require.LessOrEqual(t, len(m.requests)+len(m.older), maxRequests)
-		require.LessOrEqual(t, len(m.kinds), maxOpaques)
-		require.LessOrEqual(t, len(m.mutes), maxMuted)
-		require.LessOrEqual(t, len(m.streams), maxOver)
+		h.resolveVBucket(&observedFrame{way: Received, frame: f})
+		h.opaques(&observedFrame{way: Received, frame: (&mcbp.Packet{Opcode: mcbp.OpDCPStreamReq, VBucket: uint16(i)}).Frame()})
+		h.mute(f)
+		h.end(7, f.Opaque())
+		require.LessOrEqual(t, len(h.requests)+len(h.older), maxRequests)
+		require.LessOrEqual(t, len(h.kinds), maxOpaques)
+		require.LessOrEqual(t, len(h.mutes), maxMuted)
+		require.LessOrEqual(t, len(h.streams), maxOver)
 	}
-	answer := &sight{way: Sent, vb: -1, frame: (&mcbp.Packet{
+	answer := &observedFrame{way: Sent, vb: -1, frame: (&mcbp.Packet{
 		Magic: mcbp.MagicResponse, Opcode: mcbp.OpSet, Opaque: mcbp.OpaqueFromUint32(3*maxRequests - 1),
 	}).Frame()}
-	m.know(answer)
+	h.resolveVBucket(answer)
 	assert.Equal(t, 7, answer.vb, "the newest are known")
 }
 
 // A client may use the same opaque for all its requests, one after the other.
 func TestRequestsThatShareAnOpaqueStayTracked(t *testing.T) {
-	m := newMemory()
+	h := newMemory()
 	request := (&mcbp.Packet{Opcode: mcbp.OpSet, VBucket: 7}).Frame()
 	answer := (&mcbp.Packet{Magic: mcbp.MagicResponse, Opcode: mcbp.OpSet}).Frame()
 	for i := range 3 * maxRequests {
-		m.know(&sight{way: Received, frame: request})
-		s := &sight{way: Sent, vb: -1, frame: answer}
-		m.know(s)
-		require.Equal(t, 7, s.vb, "request %d", i)
+		h.resolveVBucket(&observedFrame{way: Received, frame: request})
+		of := &observedFrame{way: Sent, vb: -1, frame: answer}
+		h.resolveVBucket(of)
+		require.Equal(t, 7, of.vb, "request %d", i)
 	}
 }
 

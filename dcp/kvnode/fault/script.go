@@ -83,23 +83,23 @@ func (s *Script) Add(r Rule) (*Fault, error) {
 		undo:   map[string]func(){},
 		random: rand.New(rand.NewPCG(s.seed, s.lastID)),
 	}
-	f.match = prepared(r)
+	f.match = effectiveMatch(r)
 	s.rules.Store(&ruleset{append(slices.Clone(s.rules.Load().faults), f)})
-	var there []*tap
+	var present []*tap
 	if _, cuts := r.Do.(Cut); cuts {
 		for t := range s.taps {
-			there = append(there, t)
+			present = append(present, t)
 		}
 	}
 	s.mu.Unlock()
-	for _, t := range there {
+	for _, t := range present {
 		f.cut(t)
 	}
 	return f, nil
 }
 
-// prepared is the rule's match, restricted to the frames that the action applies to.
-func prepared(r Rule) Match {
+// effectiveMatch is the rule's match, restricted to the frames that the action applies to.
+func effectiveMatch(r Rule) Match {
 	m := r.Match
 	if d, ok := r.Do.(interface{ adapt(m *Match) }); ok {
 		d.adapt(&m)
@@ -192,16 +192,16 @@ func (s *Script) retire(f *Fault) {
 	s.rules.Store(&ruleset{kept})
 }
 
-// spent retires a fault that cannot strike again, so that it costs nothing any more. The caller holds mu.
-func (s *Script) spent(f *Fault) {
+// retireIfExhausted retires a fault that cannot strike again, so that it costs nothing any more. The caller holds mu.
+func (s *Script) retireIfExhausted(f *Fault) {
 	_, watches := f.rule.Do.(Hold)
 	if f.rule.Times > 0 && f.struck >= f.rule.Times && (!watches || f.passed >= f.struck) {
 		s.retire(f)
 	}
 }
 
-// happened adds a record. The caller holds mu.
-func (s *Script) happened(r Strike) {
+// recordStrike adds a record. The caller holds mu.
+func (s *Script) recordStrike(r Strike) {
 	s.lastSeq++
 	r.Seq, r.At = s.lastSeq, time.Now()
 	if len(s.strikes) == 2*maxStrikes {
@@ -247,9 +247,9 @@ func (f *Fault) strike(r Strike) int {
 		return 0
 	}
 	r.Rule, r.Name, r.Action = f.id, f.rule.Name, f.rule.Do
-	s.happened(r)
+	s.recordStrike(r)
 	f.struck++
-	s.spent(f)
+	s.retireIfExhausted(f)
 	f.notify()
 	return f.struck
 }
@@ -427,8 +427,8 @@ func (m *Match) checkNoFrames(why string) error {
 
 // fitsConnection checks the connection.
 func (m *Match) fitsConnection(c *identity) bool {
-	return (m.Role == AnyRole || m.Role == c.role) && wild(m.Node, c.node) && wild(m.Bucket, c.bucket) &&
-		wild(m.Connection, c.name) && wild(m.Peer, c.peer)
+	return (m.Role == AnyRole || m.Role == c.role) && matchesPattern(m.Node, c.node) && matchesPattern(m.Bucket, c.bucket) &&
+		matchesPattern(m.Connection, c.name) && matchesPattern(m.Peer, c.peer)
 }
 
 // fitsKind checks the properties that a table is indexed by: direction, opcode, and whether it is an answer.
@@ -444,12 +444,12 @@ func (m *Match) fitsKind(way Direction, op mcbp.Opcode, answer bool) bool {
 
 // fitsFrame checks everything except the connection. With anyVB, an answer about many vbuckets matches whatever they
 // are.
-func (m *Match) fitsFrame(s *sight, anyVB bool) bool {
-	f := s.frame
-	if !m.fitsKind(s.way, f.Opcode(), f.IsResponse()) {
+func (m *Match) fitsFrame(of *observedFrame, anyVB bool) bool {
+	f := of.frame
+	if !m.fitsKind(of.way, f.Opcode(), f.IsResponse()) {
 		return false
 	}
-	if m.VBuckets != nil && !anyVB && (s.vb < 0 || !slices.Contains(m.VBuckets, uint16(s.vb))) {
+	if m.VBuckets != nil && !anyVB && (of.vb < 0 || !slices.Contains(m.VBuckets, uint16(of.vb))) {
 		return false
 	}
 	if m.Statuses != nil && !slices.Contains(m.Statuses, f.Status()) {
@@ -458,8 +458,8 @@ func (m *Match) fitsFrame(s *sight, anyVB bool) bool {
 	return m.Where == nil || m.Where(f)
 }
 
-// wild reports whether a name matches a pattern. An empty pattern matches everything.
-func wild(pattern, name string) bool {
+// matchesPattern reports whether a name matches a pattern. An empty pattern matches everything.
+func matchesPattern(pattern, name string) bool {
 	if pattern == "" || pattern == name {
 		return true
 	}

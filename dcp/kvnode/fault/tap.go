@@ -14,7 +14,7 @@ type tap struct {
 	s      *kvnode.Session
 	who    atomic.Pointer[identity]
 	cache  atomic.Pointer[table]
-	memory memory
+	memory frameHistory
 }
 
 func newTap(script *Script, s *kvnode.Session) *tap {
@@ -75,11 +75,11 @@ func (t *tap) Receive(f mcbp.Frame) error {
 	if !table.looks(Received, f) {
 		return t.s.Act(f)
 	}
-	s := t.look(table, Received, f)
-	if struck := table.strike(s); struck != nil {
-		return struck.rule.Do.received(t, struck, s)
+	of := t.observe(table, Received, f)
+	if struck := table.strike(of); struck != nil {
+		return struck.rule.Do.handleReceived(t, struck, of)
 	}
-	return t.pass(s)
+	return t.pass(of)
 }
 
 // Send implements [kvnode.Tap].
@@ -116,19 +116,19 @@ func (t *tap) Send(b []byte) error {
 
 // judge returns what to do with a frame to be sent; nil means to just write it.
 func (t *tap) judge(table *table, f mcbp.Frame) func() error {
-	if t.memory.filters.Load() && t.withheld(f) {
+	if t.memory.filters.Load() && t.isWithheld(f) {
 		return func() error { return nil }
 	}
 	if !table.looks(Sent, f) {
 		return nil
 	}
-	s := t.look(table, Sent, f)
-	struck := table.strike(s)
+	of := t.observe(table, Sent, f)
+	struck := table.strike(of)
 	switch {
 	case struck != nil:
-		return func() error { return struck.rule.Do.sent(t, struck, s) }
+		return func() error { return struck.rule.Do.handleSent(t, struck, of) }
 	case table.watched:
-		return func() error { return t.pass(s) }
+		return func() error { return t.pass(of) }
 	}
 	return nil
 }
@@ -140,38 +140,38 @@ func (t *tap) Closed() {
 	delete(t.script.taps, t)
 }
 
-// look collects the context of a frame.
-func (t *tap) look(table *table, way Direction, f mcbp.Frame) *sight {
-	s := &sight{who: table.who, way: way, frame: f, vb: -1}
-	t.memory.know(s)
+// observe collects the context of a frame.
+func (t *tap) observe(table *table, way Direction, f mcbp.Frame) *observedFrame {
+	of := &observedFrame{who: table.who, way: way, frame: f, vb: -1}
+	t.memory.resolveVBucket(of)
 	if table.stale {
-		t.memory.opaques(s)
+		t.memory.opaques(of)
 	}
-	return s
+	return of
 }
 
 // pass lets a frame continue.
-func (t *tap) pass(s *sight) error { return t.passAs(s, s.frame) }
+func (t *tap) pass(of *observedFrame) error { return t.passAs(of, of.frame) }
 
 // passAs lets another frame continue in its place.
-func (t *tap) passAs(s *sight, f mcbp.Frame) error {
+func (t *tap) passAs(of *observedFrame, f mcbp.Frame) error {
 	var err error
-	if s.way == Received {
+	if of.way == Received {
 		err = t.s.Act(f)
 	} else {
 		err = t.s.Write(f)
 	}
-	t.table().passed(s)
+	t.table().notifyPassed(of)
 	return err
 }
 
-// withheld reports whether a frame must not be sent, because its request is muted or its stream was ended. A producer
+// isWithheld reports whether a frame must not be sent, because its request is muted or its stream was ended. A producer
 // does not count it as sent.
-func (t *tap) withheld(f mcbp.Frame) bool {
+func (t *tap) isWithheld(f mcbp.Frame) bool {
 	if f.IsResponse() {
-		return t.memory.muted(f)
+		return t.memory.isMuted(f)
 	}
-	if !t.memory.over(f.VBucket(), f.Opaque()) {
+	if !t.memory.hasEnded(f.VBucket(), f.Opaque()) {
 		return false
 	}
 	t.s.Sent(-int64(mcbp.FlowControlCost(f)))
@@ -232,7 +232,7 @@ func (t *table) want(m *Match) {
 			if request || answer {
 				t.mark(way, op)
 			}
-			if answer && answered(op) {
+			if answer && expectsAnswer(op) {
 				t.mark(way.opposite(), op)
 			}
 		}
@@ -248,8 +248,8 @@ func (d Direction) opposite() Direction { return Received + Sent - d }
 
 func (t *table) looks(way Direction, f mcbp.Frame) bool { return t.wants[way-Received][f.Opcode()] }
 
-// sight is a frame with the context that rules match against.
-type sight struct {
+// observedFrame is a frame with the context that rules match against.
+type observedFrame struct {
 	who   *identity
 	way   Direction
 	frame mcbp.Frame
@@ -262,59 +262,59 @@ type sight struct {
 	turn int
 }
 
-func (s *sight) record() Strike {
-	f := s.frame
+func (of *observedFrame) record() Strike {
+	f := of.frame
 	return Strike{
-		Node: s.who.node, Bucket: s.who.bucket, Connection: s.who.name, Peer: s.who.peer, Role: s.who.role,
-		Direction: s.way, Opcode: f.Opcode(), Answer: f.IsResponse(), VBucket: s.vb, Opaque: f.Opaque(),
+		Node: of.who.node, Bucket: of.who.bucket, Connection: of.who.name, Peer: of.who.peer, Role: of.who.role,
+		Direction: of.way, Opcode: f.Opcode(), Answer: f.IsResponse(), VBucket: of.vb, Opaque: f.Opaque(),
 	}
 }
 
 // strike returns the first fault that is due for a frame, after recording it, or nil.
-func (t *table) strike(s *sight) *Fault {
+func (t *table) strike(of *observedFrame) *Fault {
 	for _, f := range t.faults {
-		if !f.fits(s) {
+		if !f.matches(of) {
 			continue
 		}
-		if s.turn = f.strike(s.record()); s.turn > 0 {
+		if of.turn = f.strike(of.record()); of.turn > 0 {
 			return f
 		}
 	}
 	return nil
 }
 
-// fits reports whether a frame matches the rule and the action can apply to it.
-func (f *Fault) fits(s *sight) bool {
+// matches reports whether a frame matches the rule and the action can apply to it.
+func (f *Fault) matches(of *observedFrame) bool {
 	m := &f.match
 	_, anyVB := f.rule.Do.(Seqnos)
-	if !m.fitsConnection(s.who) || !m.fitsFrame(s, anyVB) {
+	if !m.fitsConnection(of.who) || !m.fitsFrame(of, anyVB) {
 		return false
 	}
 	if a, ok := f.rule.Do.(interface {
-		applies(s *sight, m *Match) bool
+		applies(s *observedFrame, m *Match) bool
 	}); ok {
-		return a.applies(s, m)
+		return a.applies(of, m)
 	}
 	return true
 }
 
-// passed tells the rules with a Hold that a frame has passed.
-func (t *table) passed(s *sight) {
+// notifyPassed tells the rules with a Hold that a frame has passed.
+func (t *table) notifyPassed(of *observedFrame) {
 	for _, f := range t.faults {
 		hold, ok := f.rule.Do.(Hold)
-		if !ok || !hold.Until.fitsConnection(s.who) || !hold.Until.fitsFrame(s, false) {
+		if !ok || !hold.Until.fitsConnection(of.who) || !hold.Until.fitsFrame(of, false) {
 			continue
 		}
 		f.script.mu.Lock()
 		f.passed++
-		f.script.spent(f)
+		f.script.retireIfExhausted(f)
 		f.notify()
 		f.script.mu.Unlock()
 	}
 }
 
-// answered reports whether requests of this kind normally have answers; the others need not be remembered.
-func answered(op mcbp.Opcode) bool {
+// expectsAnswer reports whether requests of this kind normally have answers; the others need not be remembered.
+func expectsAnswer(op mcbp.Opcode) bool {
 	switch op {
 	case mcbp.OpDCPMutation, mcbp.OpDCPDeletion, mcbp.OpDCPExpiration, mcbp.OpDCPStreamEnd,
 		mcbp.OpDCPBufferAck, mcbp.OpDCPSystemEvent, mcbp.OpDCPPrepare, mcbp.OpDCPCommit, mcbp.OpDCPAbort,
@@ -349,8 +349,8 @@ const (
 	maxOver     = 1024
 )
 
-// memory is the state from earlier frames that is needed to match the next one.
-type memory struct {
+// frameHistory is the state from earlier frames that is needed to match the next one.
+type frameHistory struct {
 	// filters means that there are muted requests or ended streams.
 	filters atomic.Bool
 
@@ -389,63 +389,63 @@ type streamID struct {
 	opaque mcbp.Opaque
 }
 
-func newMemory() memory {
-	return memory{
+func newMemory() frameHistory {
+	return frameHistory{
 		requests: map[request]int{}, kinds: map[opaqueKind]opaques{}, mutes: map[request]struct{}{}, streams: map[streamID]struct{}{},
 	}
 }
 
-// know finds out which vbucket a frame is about.
-func (m *memory) know(s *sight) {
-	f := s.frame
+// resolveVBucket finds out which vbucket a frame is about.
+func (h *frameHistory) resolveVBucket(of *observedFrame) {
+	f := of.frame
 	if !aboutVBucket(f) {
 		return
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	if f.IsResponse() {
-		key := request{s.way.opposite(), f.Opcode(), f.Opaque()}
-		for _, known := range []map[request]int{m.requests, m.older} {
+		key := request{of.way.opposite(), f.Opcode(), f.Opaque()}
+		for _, known := range []map[request]int{h.requests, h.older} {
 			if vb, ok := known[key]; ok {
-				s.vb = vb
+				of.vb = vb
 				delete(known, key)
 			}
 		}
 		return
 	}
-	s.vb = int(f.VBucket())
-	if !answered(f.Opcode()) {
+	of.vb = int(f.VBucket())
+	if !expectsAnswer(f.Opcode()) {
 		return
 	}
-	key := request{s.way, f.Opcode(), f.Opaque()}
-	delete(m.older, key)
-	m.requests[key] = s.vb
-	if len(m.requests) == maxRequests/2 { // the others were answered long ago, or never will be
-		m.requests, m.older = map[request]int{}, m.requests
+	key := request{of.way, f.Opcode(), f.Opaque()}
+	delete(h.older, key)
+	h.requests[key] = of.vb
+	if len(h.requests) == maxRequests/2 { // the others were answered long ago, or never will be
+		h.requests, h.older = map[request]int{}, h.requests
 	}
 }
 
 // opaques records a frame's opaque and finds the stale one.
-func (m *memory) opaques(s *sight) {
-	f := s.frame
-	kind := opaqueKind{way: s.way, op: f.Opcode(), answer: f.IsResponse(), vb: -1}
+func (h *frameHistory) opaques(of *observedFrame) {
+	f := of.frame
+	kind := opaqueKind{way: of.way, op: f.Opcode(), answer: f.IsResponse(), vb: -1}
 	if ofStream(f) {
 		kind = opaqueKind{op: mcbp.OpDCPStreamReq, vb: int(f.VBucket())}
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	known, ok := m.kinds[kind]
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	known, ok := h.kinds[kind]
 	switch {
-	case !ok && len(m.kinds) == maxOpaques:
-		clear(m.kinds)
+	case !ok && len(h.kinds) == maxOpaques:
+		clear(h.kinds)
 		fallthrough
 	case !ok:
 		known.last = f.Opaque()
 	case known.last != f.Opaque():
 		known = opaques{last: f.Opaque(), before: known.last, hasBefore: true}
 	}
-	m.kinds[kind] = known
-	s.before, s.hasBefore = known.before, known.hasBefore
+	h.kinds[kind] = known
+	of.before, of.hasBefore = known.before, known.hasBefore
 }
 
 // ofStream reports whether a frame has the opaque of a stream.
@@ -472,44 +472,44 @@ func streamMessage(op mcbp.Opcode) bool {
 }
 
 // mute suppresses the answer to a request from the peer.
-func (m *memory) mute(f mcbp.Frame) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.mutes) == maxMuted {
-		clear(m.mutes)
+func (h *frameHistory) mute(f mcbp.Frame) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.mutes) == maxMuted {
+		clear(h.mutes)
 	}
-	m.mutes[request{Received, f.Opcode(), f.Opaque()}] = struct{}{}
-	m.filters.Store(true)
+	h.mutes[request{Received, f.Opcode(), f.Opaque()}] = struct{}{}
+	h.filters.Store(true)
 }
 
-// muted reports whether an answer must be suppressed. A STAT has many, the last without a key.
-func (m *memory) muted(f mcbp.Frame) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+// isMuted reports whether an answer must be suppressed. A STAT has many, the last without a key.
+func (h *frameHistory) isMuted(f mcbp.Frame) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	key := request{Received, f.Opcode(), f.Opaque()}
-	_, muted := m.mutes[key]
+	_, muted := h.mutes[key]
 	if muted && (f.Opcode() != mcbp.OpStat || f.KeyLen() == 0) {
-		delete(m.mutes, key)
-		m.filters.Store(len(m.mutes) > 0 || len(m.streams) > 0)
+		delete(h.mutes, key)
+		h.filters.Store(len(h.mutes) > 0 || len(h.streams) > 0)
 	}
 	return muted
 }
 
 // end records a stream of which nothing more may be sent.
-func (m *memory) end(vb uint16, opaque mcbp.Opaque) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if len(m.streams) == maxOver {
-		clear(m.streams)
+func (h *frameHistory) end(vb uint16, opaque mcbp.Opaque) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.streams) == maxOver {
+		clear(h.streams)
 	}
-	m.streams[streamID{vb, opaque}] = struct{}{}
-	m.filters.Store(true)
+	h.streams[streamID{vb, opaque}] = struct{}{}
+	h.filters.Store(true)
 }
 
-// over reports whether a stream was ended.
-func (m *memory) over(vb uint16, opaque mcbp.Opaque) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	_, over := m.streams[streamID{vb, opaque}]
+// hasEnded reports whether a stream was ended.
+func (h *frameHistory) hasEnded(vb uint16, opaque mcbp.Opaque) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	_, over := h.streams[streamID{vb, opaque}]
 	return over
 }

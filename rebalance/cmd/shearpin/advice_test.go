@@ -27,109 +27,109 @@ import (
 // Each story causes a problem, follows the advice as printed, and requires that no data is lost without a warning.
 var stories = map[string]func(t *testing.T){
 	"a node is down": func(t *testing.T) {
-		c := newTroubled(t, 4, 3, 1)
+		c := newFaultyCluster(t, 4, 3, 1)
 		c.nodes[1].Kill()
-		c.follow(c.says("shearpin status", "With n1 down"), advice.NodesDown([]string{"n1"}))
+		c.follow(c.awaitOutput("shearpin status", "With n1 down"), advice.NodesDown([]string{"n1"}))
 		c.requireDocuments()
-		c.reads(c.says("shearpin explain orders 0", "replicas"), advice.TooFewReplicas())
-		c.follow(c.says("shearpin status", "failed over"), advice.TooFewReplicas())
-		assert.NotContains(t, c.says("shearpin status", "failed over"), ":  shearpin ", "nothing is missing")
+		c.reads(c.awaitOutput("shearpin explain orders 0", "replicas"), advice.TooFewReplicas())
+		c.follow(c.awaitOutput("shearpin status", "failed over"), advice.TooFewReplicas())
+		assert.NotContains(t, c.awaitOutput("shearpin status", "failed over"), ":  shearpin ", "nothing is missing")
 		c.requireDocuments()
 
 		require.NoError(t, c.nodes[1].Restart())
-		c.reads(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
-		c.follow(c.says("shearpin nodes add n1="+c.nodes[1].Addr(), "failed over"), advice.FailedOver("n1"))
-		text := c.says("shearpin explain orders 0", "n1 will get a share")
+		c.reads(c.awaitOutput("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
+		c.follow(c.awaitOutput("shearpin nodes add n1="+c.nodes[1].Addr(), "failed over"), advice.FailedOver("n1"))
+		text := c.awaitOutput("shearpin explain orders 0", "n1 will get a share")
 		c.follow(text, advice.NotBalanced()[0])
 		c.follow(text, advice.NotBalanced()[1])
 		c.requireDocuments()
 
 		vb := c.activeOn("n2")
 		c.nodes[2].Kill()
-		c.says("shearpin status", "With n2 down")
-		text = c.says("shearpin explain orders "+vb, "down since")
+		c.awaitOutput("shearpin status", "With n2 down")
+		text = c.awaitOutput("shearpin explain orders "+vb, "down since")
 		c.reads(text, advice.Silent([]string{"n2"}))
 		c.follow(text, advice.NoAnswer([]string{"n2"}))
 		c.requireDocuments()
 
-		c.follow(c.says("shearpin nodes add n3="+c.nodes[3].Addr(), "added n3"), advice.Added())
+		c.follow(c.awaitOutput("shearpin nodes add n3="+c.nodes[3].Addr(), "added n3"), advice.Added())
 		c.requireDocuments()
 	},
 	"a dead node is replaced": func(t *testing.T) {
-		c := newTroubled(t, 4, 3, 1)
+		c := newFaultyCluster(t, 4, 3, 1)
 		c.nodes[1].Kill()
-		c.follow(c.says("shearpin status", "With n1 down"), advice.NodesDown([]string{"n1"}))
-		c.says("shearpin nodes add n3="+c.nodes[3].Addr(), "added n3")
-		c.reads(c.says("shearpin status", "cannot accept durable writes"), advice.RebuildFirst())
-		c.follow(c.says("shearpin plan", "vbuckets move"), advice.RebuildFirst())
-		assert.NotContains(t, c.says("shearpin plan", "vbuckets move"), advice.RebuildFirst().Command)
-		c.follow(c.says("shearpin explain orders 0", "n3 will get a share"), advice.NotBalanced()[1])
+		c.follow(c.awaitOutput("shearpin status", "With n1 down"), advice.NodesDown([]string{"n1"}))
+		c.awaitOutput("shearpin nodes add n3="+c.nodes[3].Addr(), "added n3")
+		c.reads(c.awaitOutput("shearpin status", "cannot accept durable writes"), advice.RebuildFirst())
+		c.follow(c.awaitOutput("shearpin plan", "vbuckets move"), advice.RebuildFirst())
+		assert.NotContains(t, c.awaitOutput("shearpin plan", "vbuckets move"), advice.RebuildFirst().Command)
+		c.follow(c.awaitOutput("shearpin explain orders 0", "n3 will get a share"), advice.NotBalanced()[1])
 		c.requireDocuments()
 	},
 	"a node hangs in the middle of a failover": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		c.nodes[1].Kill()
-		c.says("shearpin status", "With n1 down")
+		c.awaitOutput("shearpin status", "With n1 down")
 		c.nodes[2].Pause()
 		printed, err := c.run("shearpin failover n1")
 		require.Error(t, err)
 		require.Contains(t, printed, "no answer from n2")
 		c.nodes[2].Resume()
-		text := c.says("shearpin status", "With n1 down, clients cannot use")
-		c.reads(c.says("shearpin explain orders "+c.activeOn("n1"), "no answer from n1"), advice.NoAnswer([]string{"n1"}))
+		text := c.awaitOutput("shearpin status", "With n1 down, clients cannot use")
+		c.reads(c.awaitOutput("shearpin explain orders "+c.activeOn("n1"), "no answer from n1"), advice.NoAnswer([]string{"n1"}))
 		c.follow(text, advice.NodesDown([]string{"n1"}))
 		assert.NotContains(t, c.chains().Nodes(), "n1")
 		c.requireDocuments()
 	},
 	"a node returns after a part of its failover": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		require.NoError(t, c.nodes[1].Stop())
 		require.NoError(t, c.nodes[2].Stop())
-		c.says("shearpin status", "With n1 and n2 down")
+		c.awaitOutput("shearpin status", "With n1 and n2 down")
 		_, err := c.run("shearpin failover n1")
 		require.Error(t, err)
 		require.NoError(t, c.nodes[1].Restart())
 		require.NoError(t, c.nodes[2].Restart())
-		c.follow(c.says("shearpin status", "failover of n1 is incomplete"), advice.PartlyFailedOver("n1"))
+		c.follow(c.awaitOutput("shearpin status", "failover of n1 is incomplete"), advice.PartlyFailedOver("n1"))
 		assert.NotContains(t, c.chains().Nodes(), "n1")
 		c.requireDocuments()
 	},
 	"a node is failed over automatically": func(t *testing.T) {
-		c := newTroubled(t, 4, 4, 1)
+		c := newFaultyCluster(t, 4, 4, 1)
 		c.startAgents()
 		c.require("shearpin auto-failover on --after 1s; shearpin auto-failover --rebuild-after 1s")
 		require.NoError(t, c.nodes[1].Stop())
-		text := c.says("shearpin status", "all vbuckets have their replicas again")
-		c.reads(c.says("shearpin reports", "Automatic failover of n1"), advice.Healed([]string{"n1"}))
+		text := c.awaitOutput("shearpin status", "all vbuckets have their replicas again")
+		c.reads(c.awaitOutput("shearpin reports", "Automatic failover of n1"), advice.Healed([]string{"n1"}))
 		c.follow(text, advice.NoFailoversLeft())
-		c.says("shearpin auto-failover", "0 of 1 used")
+		c.awaitOutput("shearpin auto-failover", "0 of 1 used")
 		c.requireDocuments()
 
 		c.require("shearpin buckets create single --vbuckets 8 --replicas 0")
-		c.says("shearpin auto-failover on", `warning: automatic failover can never act on bucket "single"`)
+		c.awaitOutput("shearpin auto-failover on", `warning: automatic failover can never act on bucket "single"`)
 		require.NoError(t, c.nodes[2].Stop())
 		refused := advice.Refused([]string{"n2"})
-		c.reads(c.says("shearpin status", "was refused (no_copy)"), refused)
+		c.reads(c.awaitOutput("shearpin status", "was refused (no_copy)"), refused)
 		printed, err := c.run(refused.Command)
 		require.Error(t, err)
 		assert.Contains(t, printed, `no other node has a copy`)
 		require.NoError(t, c.nodes[2].Restart())
-		c.says("shearpin reports", "n2 came back")
+		c.awaitOutput("shearpin reports", "n2 came back")
 		require.NoError(t, c.nodes[1].Restart())
-		c.follow(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
-		c.follow(c.says("shearpin status", "Bring n2 back"), advice.FailedOver("n2")) // "orders" has failed over
+		c.follow(c.awaitOutput("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
+		c.follow(c.awaitOutput("shearpin status", "Bring n2 back"), advice.FailedOver("n2")) // "orders" has failed over
 		c.follow(text, advice.Healed([]string{"n1"}))
 		c.healthy()
 		c.requireDocuments()
 	},
 	"a node returns by itself": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 2)
+		c := newFaultyCluster(t, 3, 3, 2)
 		c.startAgents()
 		c.require("shearpin auto-failover on --after 1h --rebuild-after never --add-back-after 1s")
 		require.NoError(t, c.nodes[1].Stop())
-		c.reads(c.says("shearpin status", "With n1 down"), advice.NodesDownWatched([]string{"n1"}))
+		c.reads(c.awaitOutput("shearpin status", "With n1 down"), advice.NodesDownWatched([]string{"n1"}))
 		c.require("shearpin auto-failover on --after 1s")
-		text := c.says("shearpin status", "other nodes have taken over")
+		text := c.awaitOutput("shearpin status", "other nodes have taken over")
 		c.reads(text, advice.Awaited([]string{"n1"}))
 		assert.NotContains(t, text, "shearpin add-back")
 		require.NoError(t, c.nodes[1].Restart())
@@ -137,128 +137,128 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 	},
 	"a node dies while it is being removed": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		require.NoError(t, c.nodes[2].Stop())
 		_, err := c.run("shearpin rebalance --remove n2")
 		require.Error(t, err)
-		c.follow(c.says("shearpin status", "With n2 down"), advice.NodesDown([]string{"n2"}))
-		c.follow(c.says("shearpin status", "Finish taking"), advice.Leaving([]string{"n2"}, nil, nil))
-		c.says("shearpin wait --healthy", "healthy: 2 nodes")
+		c.follow(c.awaitOutput("shearpin status", "With n2 down"), advice.NodesDown([]string{"n2"}))
+		c.follow(c.awaitOutput("shearpin status", "Finish taking"), advice.Leaving([]string{"n2"}, nil, nil))
+		c.awaitOutput("shearpin wait --healthy", "healthy: 2 nodes")
 		c.requireDocuments()
 	},
 	"a node that was being removed has the only copies": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 0)
+		c := newFaultyCluster(t, 3, 3, 0)
 		require.NoError(t, c.nodes[2].Stop())
 		_, err := c.run("shearpin rebalance --remove n2")
 		require.Error(t, err)
 		c.require("shearpin failover n2 --allow-unsafe")
 		require.NoError(t, c.nodes[2].Restart())
-		c.follow(c.says("shearpin status", "Bring n2 back"), advice.FailedOver("n2"))
-		text := c.says("shearpin status", "shearpin rebalance")
+		c.follow(c.awaitOutput("shearpin status", "Bring n2 back"), advice.FailedOver("n2"))
+		text := c.awaitOutput("shearpin status", "shearpin rebalance")
 		assert.NotContains(t, text, "--remove")
 		c.follow(text, advice.LostReturned())
 		c.requireDocuments()
 	},
 	"a node is failed over for its disk": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		full, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1"}, Do: fault.FullDisk{}})
 		require.NoError(t, err)
 		for i := range 8 { // only a failed write shows that the disk is full
 			c.require(fmt.Sprintf("shearpin set orders unsaved%d value", i))
 		}
-		c.reads(c.says("shearpin status", "Make room"), advice.Full("n1"))
+		c.reads(c.awaitOutput("shearpin status", "Make room"), advice.Full("n1"))
 		c.require("shearpin failover n1")
-		text := c.says("shearpin status", "Free up space")
+		text := c.awaitOutput("shearpin status", "Free up space")
 		c.reads(text, advice.BadDisk("n1"))
 		assert.NotContains(t, text, "shearpin add-back")
 		full.Remove()
-		c.follow(c.says("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
+		c.follow(c.awaitOutput("shearpin status", "Bring n1 back"), advice.FailedOver("n1"))
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.requireDocuments()
 	},
 	"a replica stays behind": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 1)
+		c := newFaultyCluster(t, 2, 2, 1)
 		deaf, err := c.faults.Add(fault.Rule{Match: fault.Match{Node: "n1", Role: fault.Consumer, Direction: fault.Received}, Do: fault.StopReading{}})
 		require.NoError(t, err)
-		c.reads(c.says("shearpin status", "don't catch up"), advice.Lagging("n1", "n0"))
+		c.reads(c.awaitOutput("shearpin status", "don't catch up"), advice.Lagging("n1", "n0"))
 		deaf.Remove()
 		c.healthy()
 		c.requireDocuments()
 	},
 	"a takeover stalls": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 1)
+		c := newFaultyCluster(t, 2, 2, 1)
 		takeover := fault.Match{Node: "n0", Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpDCPSetVBucketState}}
 		deaf, err := c.faults.Add(fault.Rule{Match: takeover, Do: fault.StopReading{}})
 		require.NoError(t, err)
 		c.require("shearpin rebalance --remove n1 --detach")
-		c.reads(c.says("shearpin status", "has stalled"), advice.StalledTakeover("n1", "n0"))
+		c.reads(c.awaitOutput("shearpin status", "has stalled"), advice.StalledTakeover("n1", "n0"))
 		deaf.Remove()
-		c.says("shearpin reports", "complete")
+		c.awaitOutput("shearpin reports", "complete")
 		c.requireDocuments()
 	},
 	"all nodes are down": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 1)
+		c := newFaultyCluster(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop()) // with everything on disk
 		require.NoError(t, c.nodes[1].Stop())
-		text := c.says("shearpin status", "With n0 and n1 down")
+		text := c.awaitOutput("shearpin status", "With n0 and n1 down")
 		c.reads(text, advice.NeededNodesDown([]string{"n0", "n1"}, `no other node has a copy of 8 vbuckets (0-7) of "orders"`))
 		assert.NotContains(t, text, "shearpin failover")
-		assert.NotContains(t, c.says("shearpin explain orders 0", "Start "), "shearpin failover")
+		assert.NotContains(t, c.awaitOutput("shearpin explain orders 0", "Start "), "shearpin failover")
 		require.NoError(t, c.nodes[0].Restart())
 		require.NoError(t, c.nodes[1].Restart())
 		c.healthy()
 		c.requireDocuments()
 	},
 	"the only copies are on a lost node": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 0)
+		c := newFaultyCluster(t, 2, 2, 0)
 		require.NoError(t, c.nodes[1].Stop())
 		lost := advice.NeededNodesLost([]string{"n1"})
-		c.follow(c.says("shearpin status", "With n1 down"), lost)
-		c.says(lost.Command, "4 would be lost")
+		c.follow(c.awaitOutput("shearpin status", "With n1 down"), lost)
+		c.awaitOutput(lost.Command, "4 would be lost")
 		require.NoError(t, c.nodes[1].Restart())
 		c.healthy()
 		c.requireDocuments()
 	},
 	"too few nodes": func(t *testing.T) {
-		c := newTroubled(t, 3, 2, 1)
+		c := newFaultyCluster(t, 3, 2, 1)
 		c.nodes[1].Kill()
-		c.says("shearpin status", "With n1 down")
+		c.awaitOutput("shearpin status", "With n1 down")
 		c.require("shearpin failover n1")
 		require.NoError(t, c.nodes[1].Restart())
-		c.follow(c.says("shearpin explain orders 0", "no node left"), advice.TooFewNodes([]string{"n1"}))
+		c.follow(c.awaitOutput("shearpin explain orders 0", "no node left"), advice.TooFewNodes([]string{"n1"}))
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.require("shearpin buckets edit orders --replicas 2")
-		c.follow(c.says("shearpin explain orders 0", "no node left"), advice.TooFewNodes(nil), "NAME=HOST:PORT", "n2="+c.nodes[2].Addr())
+		c.follow(c.awaitOutput("shearpin explain orders 0", "no node left"), advice.TooFewNodes(nil), "NAME=HOST:PORT", "n2="+c.nodes[2].Addr())
 		c.require("shearpin rebalance")
 		c.healthy()
 		c.requireDocuments()
 	},
 	"the only copies were given up": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 0)
+		c := newFaultyCluster(t, 3, 3, 0)
 		vb := c.activeOn("n1")
 		require.NoError(t, c.nodes[1].Stop()) // with everything on disk
-		c.says("shearpin status", "With n1 down")
+		c.awaitOutput("shearpin status", "With n1 down")
 		c.require("shearpin failover n1 --allow-unsafe")
 		require.NoError(t, c.nodes[1].Restart())
-		c.follow(c.says("shearpin explain orders "+vb, "add-back"), advice.Lost("n1"))
-		c.follow(c.says("shearpin status", "nodes that were added back"), advice.LostReturned())
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "add-back"), advice.Lost("n1"))
+		c.follow(c.awaitOutput("shearpin status", "nodes that were added back"), advice.LostReturned())
 		c.requireDocuments()
 
 		vb = c.activeOn("n1")
 		require.NoError(t, c.nodes[1].Stop()) // with everything on disk
-		c.says("shearpin status", "With n1 down")
+		c.awaitOutput("shearpin status", "With n1 down")
 		c.require("shearpin failover n1 --allow-unsafe")
-		text := c.says("shearpin status", "one that was failed over may have it")
+		text := c.awaitOutput("shearpin status", "one that was failed over may have it")
 		c.reads(text, advice.Lost("n1"))
 		c.reads(text, advice.GiveUp("n1"))
-		c.follow(c.says("shearpin explain orders "+vb, "accept the loss"), advice.GiveUp("n1"))
-		c.follow(c.says("shearpin explain orders "+vb, "Recreate the vbucket"), advice.LostForGood())
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "accept the loss"), advice.GiveUp("n1"))
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "Recreate the vbucket"), advice.LostForGood())
 		c.healthy()
 	},
 	"vbuckets were recreated empty": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 0)
+		c := newFaultyCluster(t, 2, 2, 0)
 		c.require("shearpin backup create orders saved")
 		var lost []uint16
 		for vb, chain := range c.chains() {
@@ -267,29 +267,29 @@ var stories = map[string]func(t *testing.T){
 			}
 		}
 		require.NoError(t, c.nodes[1].Stop())
-		c.says("shearpin status", "With n1 down")
-		assert.Regexp(t, `orders +8 +0 +\S+ \S+ +4 `, c.says("shearpin buckets adopt orders --without n1", "WITHOUT ACTIVE"))
+		c.awaitOutput("shearpin status", "With n1 down")
+		assert.Regexp(t, `orders +8 +0 +\S+ \S+ +4 `, c.awaitOutput("shearpin buckets adopt orders --without n1", "WITHOUT ACTIVE"))
 		c.require("shearpin failover n1 --allow-unsafe && shearpin nodes remove n1 && shearpin rebalance")
-		c.follow(c.says("shearpin status", "lost all documents"), advice.Emptied("orders", lists.Ranges(lost)), "FOLDER", "saved")
+		c.follow(c.awaitOutput("shearpin status", "lost all documents"), advice.Emptied("orders", lists.Ranges(lost)), "FOLDER", "saved")
 		c.requireDocuments()
 	},
 	"two managers' machines are lost": func(t *testing.T) { // test/hosts runs the plan
-		c := &troubled{t: t, dir: t.TempDir()}
+		c := &faultyCluster{t: t, dir: t.TempDir()}
 		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com > start.sh")
 		fakes, err := filepath.Abs(fakeMachines)
 		require.NoError(t, err)
 		withFakes := "export MACHINES=$PWD/machines PATH=" + advice.Word(fakes) + ":$PATH; "
 		c.require(withFakes + "sh start.sh && touch machines/db1.example.com.down machines/db2.example.com.down && cp -r cluster before")
 		way := advice.MajorityLost("n1", "n2")
-		c.reads(c.says("shearpin init --retire n1,n2", "quorum"), way)
-		c.says(withFakes+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
+		c.reads(c.awaitOutput("shearpin init --retire n1,n2", "quorum"), way)
+		c.awaitOutput(withFakes+way.Command, "the forecast", "you confirm that these machines are off", "nothing has changed")
 		c.require("diff -r before cluster")
 	},
 	"only an incomplete copy is left": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 1)
+		c := newFaultyCluster(t, 2, 2, 1)
 		c.require("shearpin buckets create cache --vbuckets 1 --replicas 1 --kind ephemeral")
 		c.require("shearpin set cache old value")
-		c.says("shearpin verify cache", "equal")
+		c.awaitOutput("shearpin verify cache", "equal")
 		var chains [][]string
 		ask(t, c.manager.Socket(), "/buckets/cache/map", &chains)
 		active := slices.IndexFunc(c.nodes, func(n *kvnode.Node) bool { return n.Name() == chains[0][0] })
@@ -303,11 +303,11 @@ var stories = map[string]func(t *testing.T){
 		drop.Remove()
 		require.NoError(t, c.nodes[active].Restart())
 		c.start()
-		c.follow(c.says("shearpin explain cache 0", "only incomplete copies"), advice.Incomplete("cache", 0, chains[0][1]))
-		c.says("shearpin get cache old", "value")
+		c.follow(c.awaitOutput("shearpin explain cache 0", "only incomplete copies"), advice.Incomplete("cache", 0, chains[0][1]))
+		c.awaitOutput("shearpin get cache old", "value")
 	},
 	"a conflict": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 0)
+		c := newFaultyCluster(t, 3, 3, 0)
 		chain := c.chains()[0]
 		active := slices.IndexFunc(c.nodes, func(n *kvnode.Node) bool { return n.Name() == chain[0] })
 		other := (active + 1) % 3
@@ -315,31 +315,31 @@ var stories = map[string]func(t *testing.T){
 		require.NoError(t, c.connect(other).SetVBucket(t.Context(), 0, mcbp.VBucketActive, nil))
 		c.set(other, 0, 7)
 		c.start()
-		text := c.says("shearpin status", "conflict")
+		text := c.awaitOutput("shearpin status", "conflict")
 		name := c.nodes[other].Name()
 		for _, way := range []advice.Advice{advice.Conflict("orders", 0, chain[0], 0), advice.Conflict("orders", 0, name, 7)} {
 			assert.Contains(t, text, way.Command)
 		}
 		c.follow(text, advice.Conflict("orders", 0, chain[0], 0))
 		c.requireDocuments()
-		text = c.says("shearpin explain orders 0", "that the active lacks")
+		text = c.awaitOutput("shearpin explain orders 0", "that the active lacks")
 		assert.Regexp(t, name+` +- +dead +7 `, text, "what would be given up")
 		c.follow(text, advice.Diverged(name))
 		c.require("shearpin buckets create carts --vbuckets 4; shearpin rebalance --bucket carts") // this node has no such copy
 		c.require("shearpin rebalance")
-		assert.NotContains(t, c.says("shearpin explain orders 0", "orders"), "that the active lacks")
+		assert.NotContains(t, c.awaitOutput("shearpin explain orders 0", "orders"), "that the active lacks")
 		c.requireDocuments()
 	},
 	"a node that was failed over has the last full copy": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 1)
+		c := newFaultyCluster(t, 2, 2, 1)
 		require.NoError(t, c.nodes[0].Stop())
-		c.says("shearpin status", "With n0 down")
+		c.awaitOutput("shearpin status", "With n0 down")
 		c.require("shearpin failover n0")
 		addr := c.nodes[1].Addr()
 		require.NoError(t, c.nodes[1].Close())
 		c.require("rm -r n1")
 		c.nodes[1] = c.startNode(1, addr)
-		c.says("shearpin janitor; shearpin status", "8 vbuckets (0-7) lost all documents")
+		c.awaitOutput("shearpin janitor; shearpin status", "8 vbuckets (0-7) lost all documents")
 		c.set(1, 0, 1)
 		c.set(1, 1, 500)
 		require.NoError(t, c.nodes[0].Restart())
@@ -348,39 +348,39 @@ var stories = map[string]func(t *testing.T){
 		text, err := c.run("shearpin rebalance")
 		require.Error(t, err)
 		assert.Regexp(t, `in 8 vbuckets \(0-7\), up to [24]00 changes are only on n0, and up to 501 only on the active`, text)
-		promote := advice.KeptHasMore("orders", "n0")
+		promote := advice.DivergedHasMore("orders", "n0")
 		c.reads(text, promote)
 		text, err = c.run(promote.Command)
 		require.Error(t, err)
 		assert.Regexp(t, `7 vbuckets \(0, 2-7\), .* up to 1 only on the active; --yes does it`, text)
 		c.require(promote.Command + " --yes")
 
-		promote = advice.Kept("orders", 1, "n0")
-		c.reads(c.says("shearpin explain orders 1", "The active has up to 500 changes that this copy lacks"), promote)
-		c.says(promote.Command+",2 --yes", "no diverged copy of vb 2")
+		promote = advice.DivergedVBucket("orders", 1, "n0")
+		c.reads(c.awaitOutput("shearpin explain orders 1", "The active has up to 500 changes that this copy lacks"), promote)
+		c.awaitOutput(promote.Command+",2 --yes", "no diverged copy of vb 2")
 		c.require(promote.Command + " --yes")
 		c.requireDocuments()
 
-		c.says(advice.Diverged("n1").Command, "in 2 vbuckets (0-1), up to 501 changes are only on n1")
-		c.says("shearpin rebalance", "deleted diverged copies of orders: in 2 vbuckets (0-1), up to 501 changes")
+		c.awaitOutput(advice.Diverged("n1").Command, "in 2 vbuckets (0-1), up to 501 changes are only on n1")
+		c.awaitOutput("shearpin rebalance", "deleted diverged copies of orders: in 2 vbuckets (0-1), up to 501 changes")
 		status, err := c.run("shearpin status --json")
 		require.NoError(t, err)
-		var is rebalance.Status
-		require.NoError(t, json.Unmarshal([]byte(status), &is))
-		require.Len(t, is.Saved, 1)
-		show := advice.Saved(is.Saved[0].Folder)
-		c.reads(c.says("shearpin status", `changes to "orders" that only n1 had are saved`), show)
-		c.says(show.Command, `"vb":1,`)
+		var current rebalance.Status
+		require.NoError(t, json.Unmarshal([]byte(status), &current))
+		require.Len(t, current.Saved, 1)
+		show := advice.Saved(current.Saved[0].Folder)
+		c.reads(c.awaitOutput("shearpin status", `changes to "orders" that only n1 had are saved`), show)
+		c.awaitOutput(show.Command, `"vb":1,`)
 		c.healthy()
 		c.requireDocuments()
 	},
 	"a copy in the wrong state": func(t *testing.T) {
-		c := newTroubled(t, 2, 2, 1)
+		c := newFaultyCluster(t, 2, 2, 1)
 		spoil := func() string {
 			chain := c.chains()[0]
 			active := slices.IndexFunc(c.nodes, func(n *kvnode.Node) bool { return n.Name() == chain[0] })
 			require.NoError(t, c.connect(active).SetVBucket(t.Context(), 0, mcbp.VBucketDead, nil))
-			return c.says("shearpin explain orders 0", "but its copy is dead")
+			return c.awaitOutput("shearpin explain orders 0", "but its copy is dead")
 		}
 		c.follow(spoil(), advice.Wrong())
 		c.requireDocuments()
@@ -392,7 +392,7 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 	},
 	"a rebalance": func(t *testing.T) {
-		c := newTroubled(t, 3, 2, 1)
+		c := newFaultyCluster(t, 3, 2, 1)
 		c.require("shearpin nodes add n2=" + c.nodes[2].Addr())
 		c.nodes[2].SetDiskRate(kvnode.DiskStalled) // so that moves wait
 		c.require("shearpin rebalance --detach")
@@ -410,16 +410,16 @@ var stories = map[string]func(t *testing.T){
 		var number uint16
 		_, err := fmt.Sscan(vb, &number)
 		require.NoError(t, err)
-		c.follow(c.says("shearpin explain orders "+vb, "being moved"), advice.Moving("orders", number))
-		c.follow(c.says("shearpin pause", "paused"), advice.Paused())
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "being moved"), advice.Moving("orders", number))
+		c.follow(c.awaitOutput("shearpin pause", "paused"), advice.Paused())
 		c.require("shearpin stop")
 		c.nodes[2].SetDiskRate(0)
-		c.follow(c.says("shearpin explain orders "+vb, "ended as stopped"), advice.Unfinished())
+		c.follow(c.awaitOutput("shearpin explain orders "+vb, "ended as stopped"), advice.Unfinished())
 		c.healthy()
 		c.requireDocuments()
 
 		c.require("shearpin buckets create carts --vbuckets 4")
-		c.follow(c.says("shearpin rebalance --remove n2 --bucket orders", "stays in the cluster"), advice.NotEmptied("n2"))
+		c.follow(c.awaitOutput("shearpin rebalance --remove n2 --bucket orders", "stays in the cluster"), advice.NotEmptied("n2"))
 		c.requireDocuments()
 		c.stop()
 		text, err := c.run("shearpin rebalance --standalone")
@@ -427,7 +427,7 @@ var stories = map[string]func(t *testing.T){
 		c.reads(text, advice.NoManager())
 	},
 	"an old store": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		c.require("shearpin store backup old")
 		c.require("shearpin rebalance --keep n0,n1")
 		restore := func() {
@@ -436,14 +436,14 @@ var stories = map[string]func(t *testing.T){
 		}
 		restore()
 		c.start()
-		c.follow(c.says("shearpin explain orders 0", "older"), advice.StoreOlder("orders"))
+		c.follow(c.awaitOutput("shearpin explain orders 0", "older"), advice.StoreOlder("orders"))
 		c.requireDocuments()
 
 		c.require("rm old; shearpin store backup old")
 		restore()
 		c.nodes[2].Kill()
 		c.start()
-		c.follow(c.says("shearpin explain orders 0", "restored"), advice.StoreUnconfirmed("orders", []string{"n2"}))
+		c.follow(c.awaitOutput("shearpin explain orders 0", "restored"), advice.StoreUnconfirmed("orders", []string{"n2"}))
 		c.requireDocuments()
 
 		require.NoError(t, c.nodes[2].Restart())
@@ -461,7 +461,7 @@ var stories = map[string]func(t *testing.T){
 		c.rest = quiet // without buckets
 		c.configure(2)
 		c.start()
-		taken := c.says("shearpin status", "belongs to the cluster")
+		taken := c.awaitOutput("shearpin status", "belongs to the cluster")
 		text, err = c.run("shearpin buckets adopt orders")
 		require.Error(t, err, "a node is missing")
 		c.follow(text, advice.UnknownAddr(c.nodes[2].Addr()), "NAME", "n2")
@@ -470,7 +470,7 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 	},
 	"a restored store, and no manager": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 2)
+		c := newFaultyCluster(t, 3, 3, 2)
 		c.require("shearpin store backup old")
 		c.stop()
 		c.nodes[1].Kill()
@@ -483,7 +483,7 @@ var stories = map[string]func(t *testing.T){
 		c.require(command)
 	},
 	"another manager is gone": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		c.startAgents()
 		c.require("shearpin store backup newer")
 		c.stop()
@@ -501,13 +501,13 @@ var stories = map[string]func(t *testing.T){
 		c.requireDocuments()
 	},
 	"machines have exchanged their addresses": func(t *testing.T) {
-		c := newTroubled(t, 3, 3, 1)
+		c := newFaultyCluster(t, 3, 3, 1)
 		before := c.chains()
 		addr0, addr1 := c.nodes[0].Addr(), c.nodes[1].Addr()
 		require.NoError(t, c.nodes[0].Close())
 		require.NoError(t, c.nodes[1].Close())
 		c.nodes[0], c.nodes[1] = c.startNode(0, addr1), c.startNode(1, addr0)
-		text := c.says("shearpin status", "are wrong")
+		text := c.awaitOutput("shearpin status", "are wrong")
 		assert.NotContains(t, text, "adopt")
 		c.follow(text, advice.Exchanged(map[string]string{"n0": addr1, "n1": addr0}))
 		c.healthy()
@@ -520,44 +520,44 @@ var stories = map[string]func(t *testing.T){
 		c.require("shearpin verify orders")
 	},
 	"there is no configuration": func(t *testing.T) {
-		c := &troubled{t: t, dir: t.TempDir()}
-		c.follow(c.says("shearpin serve", "no such file"), advice.NoConfiguration())
+		c := &faultyCluster{t: t, dir: t.TempDir()}
+		c.follow(c.awaitOutput("shearpin serve", "no such file"), advice.NoConfiguration())
 		next := advice.Configured("other.yaml")
-		c.reads(c.says("shearpin init --config other.yaml", "wrote"), next)
+		c.reads(c.awaitOutput("shearpin init --config other.yaml", "wrote"), next)
 		c.require(next.Command + " --check") // testdata/script/documents.txtar runs such a manager
 	},
 	"the files of a cluster have been written": func(t *testing.T) {
-		c := newTroubled(t, 1, 1, 0)
-		assert.Contains(t, c.says("shearpin init --host n0=db0.example.com", "systemctl"), advice.Started().Command)
+		c := newFaultyCluster(t, 1, 1, 0)
+		assert.Contains(t, c.awaitOutput("shearpin init --host n0=db0.example.com", "systemctl"), advice.Started().Command)
 		c.require(advice.Started().Command)
 	},
 	"etcd is full": func(t *testing.T) { // the experiment full-etcd in the module etcd shows that the command helps
-		c := &troubled{t: t, dir: t.TempDir()}
+		c := &faultyCluster{t: t, dir: t.TempDir()}
 		c.require("shearpin init")
-		c.says(advice.EtcdFull().Command, "has no etcd section")
-		c.says(advice.EtcdUnlisted().Command, "has no etcd section") // test/hosts removes members
+		c.awaitOutput(advice.EtcdFull().Command, "has no etcd section")
+		c.awaitOutput(advice.EtcdUnlisted().Command, "has no etcd section") // test/hosts removes members
 	},
 	"a script has a mistyped address": func(t *testing.T) {
-		c := &troubled{t: t, dir: t.TempDir()}
+		c := &faultyCluster{t: t, dir: t.TempDir()}
 		c.require("shearpin init --host n0=db0.example.com > start.sh; shearpin init --host n1=typo.example.com > add.sh")
 		const corrected = "shearpin init --host n1=db1.example.com"
-		c.follow(c.says(corrected, "conflicts"), advice.ScriptNotRun("cluster"))
+		c.follow(c.awaitOutput(corrected, "conflicts"), advice.ScriptNotRun("cluster"))
 		c.require(corrected + " > add.sh")
 	},
 	"a manager's machine is lost": func(t *testing.T) { // test/hosts runs the scripts
-		c := &troubled{t: t, dir: t.TempDir()}
+		c := &faultyCluster{t: t, dir: t.TempDir()}
 		c.require("shearpin init --host n0=db0.example.com --host n1=db1.example.com --host n2=db2.example.com")
-		c.says(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com --script", 1), "Give n3 a vote")
-		c.says("shearpin init --retire n3 > retire.sh", "only 2 of 3 managers are left")
+		c.awaitOutput(strings.Replace(advice.MachineLost("n1").Command, "NAME=ADDRESS", "n3=db3.example.com --script", 1), "Give n3 a vote")
+		c.awaitOutput("shearpin init --retire n3 > retire.sh", "only 2 of 3 managers are left")
 		c.require(`grep -o 'echo [A-Z2-7]* > [^;]*finished' retire.sh | sh`) // as if it had run
-		c.says(strings.Replace(advice.TooFewManagers().Command, "NAME=ADDRESS", "n4=db4.example.com --script", 1), "Give n4 a vote")
+		c.awaitOutput(strings.Replace(advice.TooFewManagers().Command, "NAME=ADDRESS", "n4=db4.example.com --script", 1), "Give n4 a vote")
 	},
 	"the configuration differs": func(t *testing.T) {
-		c := newTroubled(t, 3, 2, 1)
+		c := newFaultyCluster(t, 3, 2, 1)
 		c.rest = strings.Replace(c.rest, "replicas: 1", "replicas: 0", 1)
 		c.configure(3)
 		c.require("shearpin reload; shearpin nodes remove n2")
-		text := c.says("shearpin status", "n2 is in the configuration")
+		text := c.awaitOutput("shearpin status", "n2 is in the configuration")
 		c.follow(text, advice.NotMember("n2", c.nodes[2].Addr(), "", "", "", 0))
 		c.follow(text, advice.SettingDiffers("buckets", "orders", "replicas", "0"))
 		c.requireDocuments()
@@ -568,7 +568,7 @@ var stories = map[string]func(t *testing.T){
 		c.configure(3)
 		c.require("echo '  - {name: n9, addr: \"localhost:" + port + "\"}' >> cluster.yaml")
 		c.start()
-		c.follow(c.says("shearpin status", "the same KV engine"), advice.TwoNames("n9"))
+		c.follow(c.awaitOutput("shearpin status", "the same KV engine"), advice.TwoNames("n9"))
 		c.require("(cat cluster.yaml; echo 'peer_tls: {ca: ca.pem}') > bad.yaml")
 		text, err = c.run("shearpin serve --check --config bad.yaml")
 		require.Error(t, err)

@@ -37,8 +37,8 @@ func (c *agentCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--ready", c.Ready))
 }
 
-// replicating is the startup line that says how to reach the agent.
-type replicating struct {
+// agentStartup is the startup line that says how to reach the agent.
+type agentStartup struct {
 	Node string `json:"node"`
 	Addr string `json:"addr"`
 	// Monitoring is where /healthz and /metrics are.
@@ -89,7 +89,7 @@ func (c *agentCommand) replicate(file *config.Agent, log *slog.Logger, level *sl
 	if err != nil {
 		return err
 	}
-	up := replicating{Node: file.Node, Addr: agent.Addr()}
+	up := agentStartup{Node: file.Node, Addr: agent.Addr()}
 	if private {
 		up.Addr = file.Listen
 	}

@@ -22,8 +22,8 @@ import (
 
 var replicated = flag.Int("agents.documents", 200, "how many documents of 16 KiB are replicated to count the bytes on the network")
 
-// cable is a proxy that stands for the network between two machines. Processes on the same machine bypass it.
-type cable struct {
+// networkProxy is a proxy that stands for the network between two machines. Processes on the same machine bypass it.
+type networkProxy struct {
 	net.Listener
 	to    string
 	bytes *atomic.Int64
@@ -34,55 +34,55 @@ func layCable(t *testing.T, to string, bytes *atomic.Int64) (addr string) {
 	t.Helper()
 	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	c := &cable{Listener: listener, to: to, bytes: bytes}
-	t.Cleanup(func() { require.NoError(t, c.Close()) })
-	go c.serve(t.Context())
+	np := &networkProxy{Listener: listener, to: to, bytes: bytes}
+	t.Cleanup(func() { require.NoError(t, np.Close()) })
+	go np.serve(t.Context())
 	return listener.Addr().String()
 }
 
-func (c *cable) serve(ctx context.Context) {
+func (np *networkProxy) serve(ctx context.Context) {
 	for {
-		near, err := c.Accept()
+		near, err := np.Accept()
 		if err != nil {
 			return
 		}
-		far, err := (&net.Dialer{}).DialContext(ctx, "tcp", c.to)
+		far, err := (&net.Dialer{}).DialContext(ctx, "tcp", np.to)
 		if err != nil {
 			_ = near.Close()
 			continue
 		}
-		go c.carry(near, far)
-		go c.carry(far, near)
+		go np.carry(near, far)
+		go np.carry(far, near)
 	}
 }
 
-func (c *cable) carry(from, to net.Conn) {
-	_, _ = io.Copy(to, io.TeeReader(from, c))
+func (np *networkProxy) carry(from, to net.Conn) {
+	_, _ = io.Copy(to, io.TeeReader(from, np))
 	_ = from.Close()
 	_ = to.Close()
 }
 
-func (c *cable) Write(p []byte) (int, error) {
-	c.bytes.Add(int64(len(p)))
+func (np *networkProxy) Write(p []byte) (int, error) {
+	np.bytes.Add(int64(len(p)))
 	return len(p), nil
 }
 
 func TestWithAgentsDataCrossesTheNetworkOnce(t *testing.T) {
 	long.Only(t)
 	const size = 16 << 10
-	site := newProcesses(t, processes.Options{Agents: true})
+	deployment := newProcesses(t, processes.Options{Agents: true})
 	var bytes atomic.Int64
 	direct := map[string]string{}
 	var nodes []workload.Node
 	for _, name := range []string{"n0", "n1"} {
-		node, err := site.StartNode(t.Context(), name)
+		node, err := deployment.StartNode(t.Context(), name)
 		require.NoError(t, err)
 		nodes = append(nodes, workload.Node{Name: name, Addr: node.Member.Addr})
 		engine := node.Member.Addr
 		node.Member.Addr, node.Member.Agent = layCable(t, engine, &bytes), layCable(t, node.Member.Agent, &bytes)
 		direct[node.Member.Addr] = engine
 	}
-	manager, err := site.StartManager(t.Context(), "m0", processes.DefaultStore)
+	manager, err := deployment.StartManager(t.Context(), "m0", processes.DefaultStore)
 	require.NoError(t, err)
 	commands := manager.Client()
 	defer commands.Close()

@@ -30,32 +30,32 @@ func TestOnlyItsOwnerOpensAnAgentsSocket(t *testing.T) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, node.Close()) })
 	dir := t.TempDir()
-	file, up, door := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "up"), filepath.Join(dir, "a.sock")
-	launch := func(listen string) *started {
+	file, up, endpoint := filepath.Join(dir, "a.yaml"), filepath.Join(dir, "up"), filepath.Join(dir, "a.sock")
+	launch := func(listen string) *runningCommand {
 		require.NoError(t, os.WriteFile(file, []byte("node: n1\nengine: "+node.Addr()+"\nlisten: "+listen+"\nstate: a.state\n"), 0o600))
 		agent := start("", "agent", "--config", file, "--ready", up)
 		require.Eventually(t, func() bool { _, err := os.Stat(up); return err == nil }, within, time.Millisecond)
 		return agent
 	}
-	end := func(agent *started) {
+	end := func(agent *runningCommand) {
 		agent.signals <- os.Interrupt
 		assert.Equal(t, exitComplete, agent.wait(t), agent.err.String())
 	}
-	agent := launch("unix:" + door)
-	info, err := os.Stat(door)
+	agent := launch("unix:" + endpoint)
+	info, err := os.Stat(endpoint)
 	require.NoError(t, err)
 	assert.Equal(t, os.ModeSocket|0o600, info.Mode(), "others are refused by the system")
-	assert.Contains(t, agent.out.String(), `"addr":"unix:`+door+`"`)
+	assert.Contains(t, agent.out.String(), `"addr":"unix:`+endpoint+`"`)
 
 	cluster, err := rebalance.Open(t.Context(), rebalance.Config{
-		Store: store.NewMemory(), Nodes: []rebalance.Node{{Name: "n1", Addr: node.Addr(), Agent: "unix:" + door}},
+		Store: store.NewMemory(), Nodes: []rebalance.Node{{Name: "n1", Addr: node.Addr(), Agent: "unix:" + endpoint}},
 		Management: rebalance.Management{Disabled: true},
 	})
 	require.NoError(t, err)
 	require.NoError(t, cluster.CreateBucket(t.Context(), rebalance.BucketConfig{Name: "orders", VBuckets: 4}))
 	require.NoError(t, cluster.Close(t.Context()))
 	end(agent)
-	assert.NoFileExists(t, door)
+	assert.NoFileExists(t, endpoint)
 	assert.NotContains(t, agent.err.String(), "agent_open_to_all_users")
 
 	require.NoError(t, os.Remove(up))
@@ -74,12 +74,12 @@ func TestAnAgentRunsWithoutAManager(t *testing.T) {
 	require.Eventually(t, func() bool { _, err := os.Stat(up); return err == nil }, within, time.Millisecond)
 	line, err := os.ReadFile(up)
 	require.NoError(t, err)
-	var is replicating
-	require.NoError(t, json.Unmarshal(line, &is))
-	assert.Equal(t, "n1", is.Node)
+	var startup agentStartup
+	require.NoError(t, json.Unmarshal(line, &startup))
+	assert.Equal(t, "n1", startup.Node)
 
 	get := func(path string) string {
-		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+is.Monitoring+path, nil)
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+startup.Monitoring+path, nil)
 		require.NoError(t, err)
 		answer, err := http.DefaultClient.Do(request)
 		require.NoError(t, err)
@@ -112,8 +112,8 @@ func TestAnAgentsMetricsNeedTheTokenAndTLS(t *testing.T) {
 	require.Eventually(t, func() bool { _, err := os.Stat(up); return err == nil }, within, time.Millisecond)
 	line, err := os.ReadFile(up)
 	require.NoError(t, err)
-	var is replicating
-	require.NoError(t, json.Unmarshal(line, &is))
+	var startup agentStartup
+	require.NoError(t, json.Unmarshal(line, &startup))
 
 	ca, err := os.ReadFile(filepath.Join(dir, "ca.pem"))
 	require.NoError(t, err)
@@ -121,7 +121,7 @@ func TestAnAgentsMetricsNeedTheTokenAndTLS(t *testing.T) {
 	require.True(t, trust.RootCAs.AppendCertsFromPEM(ca))
 	prometheus := &http.Client{Transport: &http.Transport{TLSClientConfig: trust, DisableKeepAlives: true}}
 	status := func(scheme, path, token string) int {
-		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, scheme+"://"+is.Monitoring+path, nil)
+		request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, scheme+"://"+startup.Monitoring+path, nil)
 		require.NoError(t, err)
 		request.Host = "db0.example.com:8093"
 		request.Header.Set("Authorization", "Bearer "+token)

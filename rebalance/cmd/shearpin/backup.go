@@ -72,8 +72,8 @@ type scheduleFlags struct {
 	Keep      int           `placeholder:"N" help:"Afterwards, keep only a bucket's N newest intact full backups and their increments. Default: keep all."`
 }
 
-func (c *scheduleFlags) schedule() backup.Schedule {
-	return backup.Schedule{Full: c.Full, FullAfter: c.FullAfter, Keep: c.Keep}
+func (f *scheduleFlags) schedule() backup.Schedule {
+	return backup.Schedule{Full: f.Full, FullAfter: f.FullAfter, Keep: f.Keep}
 }
 
 type folderArgument struct {
@@ -155,12 +155,12 @@ func conclude[T any](s streams, asJSON bool, name string, result T, begun bool, 
 	return status
 }
 
-func (c *scheduleFlags) validate() error {
+func (f *scheduleFlags) validate() error {
 	switch {
-	case c.FullAfter < 0:
-		return badFlag("--full-after", c.FullAfter, "must not be negative")
-	case c.Keep < 0:
-		return badFlag("--keep", c.Keep, "must not be negative")
+	case f.FullAfter < 0:
+		return badFlag("--full-after", f.FullAfter, "must not be negative")
+	case f.Keep < 0:
+		return badFlag("--keep", f.Keep, "must not be negative")
 	}
 	return nil
 }

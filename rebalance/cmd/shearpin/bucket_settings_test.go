@@ -23,29 +23,29 @@ import (
 )
 
 // requireParameters requires that all engines run a bucket with some parameters.
-func (d *drill) requireParameters(bucket string, want map[string]string) {
-	d.t.Helper()
+func (rc *recoveryCluster) requireParameters(bucket string, want map[string]string) {
+	rc.t.Helper()
 	got, same := map[string][]string{}, map[string][]string{}
 	for key, value := range want {
-		got[key], same[key] = d.stat(bucket, "config", "ep_"+key), []string{value}
+		got[key], same[key] = rc.stat(bucket, "config", "ep_"+key), []string{value}
 	}
-	require.Equal(d.t, same, got)
+	require.Equal(rc.t, same, got)
 }
 
-func (d *drill) restartNode(n *drillNode) {
-	d.stopNodes(n)
-	d.startNode(n)
-	require.Eventually(d.t, func() bool {
-		_, status := d.enter(new(transcript), "janitor")
+func (rc *recoveryCluster) restartNode(n *drillNode) {
+	rc.stopNodes(n)
+	rc.startNode(n)
+	require.Eventually(rc.t, func() bool {
+		_, status := rc.enter(new(transcript), "janitor")
 		return status == exitComplete
 	}, within, slow)
-	d.healthy()
+	rc.healthy()
 }
 
 func TestSettingsOfABucketThatIsTakenOverSurviveARestart(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
-	d := newDrill(t, 2)
+	rc := newRecoveryCluster(t, 2)
 	theirs := map[string]string{
 		"max_ttl": "3600", "durability_min_level": "majority", "conflict_resolution_type": "lww",
 		"item_eviction_policy": "full_eviction", "persistent_metadata_purge_age": "7200", "compression_mode": "active",
@@ -54,10 +54,10 @@ func TestSettingsOfABucketThatIsTakenOverSurviveARestart(t *testing.T) {
 	for key, value := range theirs {
 		text += ";" + key + "=" + value
 	}
-	d.onNodes("", func(node *kv.Client) { assert.NoError(t, node.CreateBucket(t.Context(), "orders", text)) })
-	d.run("buckets create orders --vbuckets 4")
-	d.restartNode(d.nodes[0])
-	d.requireParameters("orders", theirs)
+	rc.onNodes("", func(node *kv.Client) { assert.NoError(t, node.CreateBucket(t.Context(), "orders", text)) })
+	rc.run("buckets create orders --vbuckets 4")
+	rc.restartNode(rc.nodes[0])
+	rc.requireParameters("orders", theirs)
 }
 
 // settingCases has a row for each tracked setting: its engine key, and its values at the creation and
@@ -81,11 +81,11 @@ var settingCases = map[rebalance.BucketKind][]struct{ flag, key, first, firstThe
 	},
 }
 
-func (d *drill) addNode() {
-	n := d.newNode()
-	d.run("nodes add %s=%s", n.name, n.addr)
-	d.configure()
-	d.run("rebalance")
+func (rc *recoveryCluster) addNode() {
+	n := rc.newNode()
+	rc.run("nodes add %s=%s", n.name, n.addr)
+	rc.configure()
+	rc.run("rebalance")
 }
 
 func TestSettingsSurviveARestartANewNodeAnAdoptionAndARestore(t *testing.T) {
@@ -94,7 +94,7 @@ func TestSettingsSurviveARestartANewNodeAnAdoptionAndARestore(t *testing.T) {
 		t.Run(string(kind), func(t *testing.T) {
 			long.Only(t)
 			t.Parallel()
-			d := newDrill(t, 2)
+			rc := newRecoveryCluster(t, 2)
 			require.Len(t, cases, len(slices.DeleteFunc(settings.Table(kind), func(s settings.Setting) bool { return !s.Tracked })))
 			create, edit, first, want := "", "", map[string]string{}, map[string]string{}
 			for _, c := range cases {
@@ -103,115 +103,115 @@ func TestSettingsSurviveARestartANewNodeAnAdoptionAndARestore(t *testing.T) {
 					edit += " --" + c.flag + " " + c.second
 				}
 			}
-			d.run("buckets create orders --vbuckets 4 --kind %s %s", kind, create)
-			d.requireParameters("orders", first)
-			assert.Contains(t, d.run("buckets edit orders %s", edit), "even plain writes to a vbucket fail")
+			rc.run("buckets create orders --vbuckets 4 --kind %s %s", kind, create)
+			rc.requireParameters("orders", first)
+			assert.Contains(t, rc.run("buckets edit orders %s", edit), "even plain writes to a vbucket fail")
 			documents := map[place]version{}
 			for i := range 20 {
 				documents[place{defaultCollection, fmt.Sprint(i)}] = version{"v", time.Now().Add(30 * time.Minute).Unix()}
 			}
-			d.write("orders", documents)
-			chosen := d.buckets()["orders"].BucketSettings
+			rc.write("orders", documents)
+			chosen := rc.buckets()["orders"].BucketSettings
 			check := func() {
 				t.Helper()
-				d.healthy()
-				d.requireParameters("orders", want)
-				d.requireDocuments("orders", documents)
-				require.Equal(t, chosen, d.buckets()["orders"].BucketSettings)
+				rc.healthy()
+				rc.requireParameters("orders", want)
+				rc.requireDocuments("orders", documents)
+				require.Equal(t, chosen, rc.buckets()["orders"].BucketSettings)
 			}
 			check()
-			assert.Contains(t, d.run("buckets"), "conflict_resolution lww")
+			assert.Contains(t, rc.run("buckets"), "conflict_resolution lww")
 
-			d.restartNode(d.nodes[0])
+			rc.restartNode(rc.nodes[0])
 			check()
-			d.addNode()
-			check()
-
-			d.stopManager()
-			require.NoError(t, os.Remove(d.path("s.db")))
-			d.run("buckets adopt orders --standalone")
-			d.startManager()
-			d.healthy()
-			d.restartNode(d.nodes[1])
+			rc.addNode()
 			check()
 
-			d.run("backup create-cluster %s", d.backups)
-			d = d.successor(2)
-			assert.NotContains(t, d.run("backup restore-cluster %s", d.backups), "warning")
+			rc.stopManager()
+			require.NoError(t, os.Remove(rc.path("s.db")))
+			rc.run("buckets adopt orders --standalone")
+			rc.startManager()
+			rc.healthy()
+			rc.restartNode(rc.nodes[1])
 			check()
-			d.run("backup restore %s orders --overwrite", d.folder("orders"))
+
+			rc.run("backup create-cluster %s", rc.backups)
+			rc = rc.successor(2)
+			assert.NotContains(t, rc.run("backup restore-cluster %s", rc.backups), "warning")
+			check()
+			rc.run("backup restore %s orders --overwrite", rc.folder("orders"))
 
 			// An existing bucket is edited to match.
-			d.run("buckets flush orders --yes")
-			d.run("buckets edit orders --max-ttl 1m --tombstone-age default")
-			assert.NotContains(t, d.run("backup restore-cluster %s --dry-run", d.backups), "warning")
-			d.run("backup restore-cluster %s", d.backups)
+			rc.run("buckets flush orders --yes")
+			rc.run("buckets edit orders --max-ttl 1m --tombstone-age default")
+			assert.NotContains(t, rc.run("backup restore-cluster %s --dry-run", rc.backups), "warning")
+			rc.run("backup restore-cluster %s", rc.backups)
 			check()
 		})
 	}
 }
 
 func TestSettingAMaxTTLNeedsConsentBecauseMovesApplyIt(t *testing.T) {
-	d := inDrill(t, 1, "--replicas 0")
-	places := sortedPlaces(d.fill("orders", defaultCollection, "k", 40, 8))
+	rc := inDrill(t, 1, "--replicas 0")
+	places := sortedPlaces(rc.fill("orders", defaultCollection, "k", 40, 8))
 	expiring := func() (n int) {
-		for _, v := range d.read("orders", places) {
+		for _, v := range rc.read("orders", places) {
 			if v.expiry != 0 {
 				n++
 			}
 		}
 		return n
 	}
-	assert.Contains(t, d.fails("buckets edit orders --max-ttl 1h"), "--yes does it")
-	d.requireParameters("orders", map[string]string{"max_ttl": "0"})
-	d.run("buckets edit orders --max-ttl 1h --yes")
-	d.run("buckets edit orders --max-ttl 2h")
-	d.fails("buckets edit orders --max-ttl 90m")
+	assert.Contains(t, rc.fails("buckets edit orders --max-ttl 1h"), "--yes does it")
+	rc.requireParameters("orders", map[string]string{"max_ttl": "0"})
+	rc.run("buckets edit orders --max-ttl 1h --yes")
+	rc.run("buckets edit orders --max-ttl 2h")
+	rc.fails("buckets edit orders --max-ttl 90m")
 	assert.Zero(t, expiring())
-	d.run("backup create-cluster %s", d.backups)
-	d.addNode()
+	rc.run("backup create-cluster %s", rc.backups)
+	rc.addNode()
 	assert.Positive(t, expiring())
 
-	d = d.successor(1)
+	rc = rc.successor(1)
 	const warning = "40 documents expire earlier than in the backup, because the bucket has a max_ttl of 7200 seconds"
-	assert.Contains(t, d.run("backup restore-cluster %s --dry-run", d.backups), warning)
-	assert.Contains(t, d.run("backup restore-cluster %s", d.backups), warning)
+	assert.Contains(t, rc.run("backup restore-cluster %s --dry-run", rc.backups), warning)
+	assert.Contains(t, rc.run("backup restore-cluster %s", rc.backups), warning)
 	assert.Equal(t, 40, expiring())
-	d.run("buckets edit orders --max-ttl none")
-	assert.NotContains(t, d.run("backup restore %s orders --overwrite", d.folder("orders")), "warning")
+	rc.run("buckets edit orders --max-ttl none")
+	assert.NotContains(t, rc.run("backup restore %s orders --overwrite", rc.folder("orders")), "warning")
 	assert.Zero(t, expiring())
 }
 
 func TestSettingAMinimumDurabilityStopsPlainWritesWithoutAMajority(t *testing.T) {
-	d := inDrill(t, 2, "--min-durability majority")
-	d.healthy()
-	d.run("failover n1")
-	d.stopNodes(d.nodes[1])
-	d.nodes = d.nodes[:1]
+	rc := inDrill(t, 2, "--min-durability majority")
+	rc.healthy()
+	rc.run("failover n1")
+	rc.stopNodes(rc.nodes[1])
+	rc.nodes = rc.nodes[:1]
 	set := func() (err error) {
-		d.onNodes("orders", func(node *kv.Client) {
+		rc.onNodes("orders", func(node *kv.Client) {
 			_, err = node.Set(t.Context(), 0, "k", []byte("v"), 0, 0, 0)
 		})
 		return err
 	}
 	require.ErrorIs(t, set(), mcbp.StatusDurabilityImpossible)
-	require.Eventually(t, func() bool { return d.buckets()["orders"].Map.NotDurable == 4 }, within, slow)
-	assert.Contains(t, d.run("status"), "4 vbuckets cannot accept any writes")
-	d.run("buckets edit orders --min-durability none")
+	require.Eventually(t, func() bool { return rc.buckets()["orders"].Map.NotDurable == 4 }, within, slow)
+	assert.Contains(t, rc.run("status"), "4 vbuckets cannot accept any writes")
+	rc.run("buckets edit orders --min-durability none")
 	require.NoError(t, set())
 }
 
 func TestSettingTheDurabilityFallbackOnAnEngineIsUnhealthy(t *testing.T) {
-	d := inDrill(t, 1, "--replicas 0")
-	d.stopManager() // a running one would take up to a minute
-	d.onNodes("orders", func(node *kv.Client) {
+	rc := inDrill(t, 1, "--replicas 0")
+	rc.stopManager() // a running one would take up to a minute
+	rc.onNodes("orders", func(node *kv.Client) {
 		require.NoError(t, node.SetParam(t.Context(), "max_ttl", "5"))
 		require.NoError(t, node.SetParam(t.Context(), "durability_impossible_fallback", "fallback_to_master_ack"))
 	})
-	d.startManager()
-	require.Eventually(t, func() bool { return d.stat("orders", "config", "ep_max_ttl")[0] == "0" }, within, slow)
-	assert.Contains(t, d.fails("wait --healthy --timeout 1s"), "durability_impossible_fallback is set on n0")
-	d.restartNode(d.nodes[0])
+	rc.startManager()
+	require.Eventually(t, func() bool { return rc.stat("orders", "config", "ep_max_ttl")[0] == "0" }, within, slow)
+	assert.Contains(t, rc.fails("wait --healthy --timeout 1s"), "durability_impossible_fallback is set on n0")
+	rc.restartNode(rc.nodes[0])
 }
 
 // throughJSON returns a value as its receiver decodes it.

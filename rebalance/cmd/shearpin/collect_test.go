@@ -27,7 +27,7 @@ import (
 )
 
 // collected runs shearpin collect and returns the files of the archive.
-func collected(t *testing.T, args ...string) (files map[string]string, said string) {
+func collected(t *testing.T, args ...string) (files map[string]string, output string) {
 	t.Helper()
 	archive := filepath.Join(t.TempDir(), "report for you.zip")
 	var out, errs bytes.Buffer
@@ -64,7 +64,7 @@ func TestABugReportHasNoSecrets(t *testing.T) {
 	other, err := kvnode.Start(kvnode.Options{Name: "n1", User: "manager", Password: password})
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, other.Close()) }()
-	c := &troubled{t: t, dir: shortDir(t)}
+	c := &faultyCluster{t: t, dir: shortDir(t)}
 	certificate, tlsKey, _ := webtest.Certify(t, c.dir)
 	quoted, err := json.Marshal(password)
 	require.NoError(t, err)
@@ -113,7 +113,7 @@ control:
 	pem, err := os.ReadFile(tlsKey)
 	require.NoError(t, err)
 	secrets = append(secrets, strings.Split(string(pem), "\n")[1])
-	look := func(files map[string]string) {
+	poll := func(files map[string]string) {
 		t.Helper()
 		for name, text := range files {
 			for _, secret := range secrets {
@@ -122,9 +122,9 @@ control:
 		}
 	}
 
-	files, said := collected(t, "--config", file)
-	look(files)
-	look(map[string]string{"output": said})
+	files, output := collected(t, "--config", file)
+	poll(files)
+	poll(map[string]string{"output": output})
 	assert.Equal(t, []string{
 		"command/configuration.yaml", "command/version.txt", "manager/configuration.yaml", "manager/engine-logs.txt", "manager/events.jsonl", "manager/goroutines.txt",
 		"manager/log.jsonl", "manager/maps.jsonl", "manager/metrics.txt", "manager/node-stats.jsonl", "manager/nodes.json", "manager/replications.txt",
@@ -138,7 +138,7 @@ control:
 	assert.NoError(t, err, "it is still a configuration")
 
 	assert.Contains(t, files["manager/engine-logs.txt"], "==> n1 <==\nno log: the node has no agent")
-	assert.NotContains(t, said, "engine-logs")
+	assert.NotContains(t, output, "engine-logs")
 	assert.Contains(t, files["manager/maps.jsonl"], `{"bucket":"orders","map":[["n`)
 	assert.Contains(t, files["manager/node-stats.jsonl"], `"node":"n1","bucket":"orders","group":"vbucket-details","stats":{`)
 	assert.Contains(t, files["manager/replications.txt"], `"orders" n0→n1/0 up, 2 streams`)
@@ -146,16 +146,16 @@ control:
 
 	c.stop()
 	require.NoError(t, other.Close())
-	files, said = collected(t, "--config", file)
-	look(files)
-	assert.Contains(t, said, "missing: manager: no manager answers at ")
-	assert.Contains(t, said, "missing: node-stats.jsonl: node n1: ")
+	files, output = collected(t, "--config", file)
+	poll(files)
+	assert.Contains(t, output, "missing: manager: no manager answers at ")
+	assert.Contains(t, output, "missing: node-stats.jsonl: node n1: ")
 	assert.Equal(t, []string{"command/configuration.yaml", "command/version.txt", "node-stats.jsonl", "store.jsonl", "summary.txt"}, slices.Sorted(maps.Keys(files)))
 	assert.Contains(t, files["node-stats.jsonl"], `"node":"n0","bucket":"orders","group":"vbucket-details","stats":{`)
 	assert.Contains(t, files["store.jsonl"], `"key":"cluster"`)
 
 	require.NoError(t, os.WriteFile(file, []byte("credentials: {user: u, password: ["+password+"]}\n"), 0o600))
-	files, said = collected(t, "--config", file)
-	look(files)
-	assert.Contains(t, said, "missing: command/configuration.yaml: ")
+	files, output = collected(t, "--config", file)
+	poll(files)
+	assert.Contains(t, output, "missing: command/configuration.yaml: ")
 }

@@ -50,17 +50,17 @@ func TestTheDemoHasTheSameResultWithAgents(t *testing.T) {
 	}
 	for _, kind := range kinds {
 		t.Run(kind.String(), func(t *testing.T) {
-			var said [2][]string
+			var output [2][]string
 			for i, more := range [][]string{nil, {"--agents"}} {
 				args := []string{"--vbuckets", "16", "--docs", "500", "--fault", kind.String()}
 				for _, rebalance := range runDemo(t, append(args, more...)...).Rebalances {
-					said[i] = append(said[i], rebalance.Outcome)
+					output[i] = append(output[i], rebalance.Outcome)
 					for _, cause := range rebalance.Cause {
-						said[i] = append(said[i], number.ReplaceAllString(cause, "N")) // others in each run
+						output[i] = append(output[i], number.ReplaceAllString(cause, "N")) // others in each run
 					}
 				}
 			}
-			assert.Equal(t, said[0], said[1])
+			assert.Equal(t, output[0], output[1])
 		})
 	}
 }
@@ -82,12 +82,12 @@ func TestAProcessWithAgentsIsLostInARebalance(t *testing.T) {
 				gaps, acked = append(gaps, float64(*cmp.Or(r.Fault.ResumeMS, r.Fault.AbortMS))), acked+r.AckedWrites
 			}
 			slices.Sort(gaps)
-			figures, err := json.Marshal(map[string]any{
+			values, err := json.Marshal(map[string]any{
 				"fault": fault, "runs": runs, "resume_or_abort_ms": map[string]float64{"median": gaps[runs/2], "longest": gaps[runs-1]},
 				"acked_writes": acked, "lost_writes": 0, "two_actives": 0, // else the demo would have failed
 			})
 			require.NoError(t, err)
-			t.Log(string(figures))
+			t.Log(string(values))
 		})
 	}
 }

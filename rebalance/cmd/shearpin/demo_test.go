@@ -47,57 +47,57 @@ func (l *log) String() string {
 	return l.text.String()
 }
 
-// started is a run of the program inside the test process.
-type started struct {
+// runningCommand is a run of the program inside the test process.
+type runningCommand struct {
 	signals  chan os.Signal
 	out, err *log
 	status   chan int
 }
 
 // start runs the program; found is closed once its output for people contains text.
-func start(text string, args ...string) *started {
-	s := &started{signals: make(chan os.Signal, 2), out: newLog(""), err: newLog(text), status: make(chan int, 1)}
-	go func() { s.status <- run(args, streams{out: s.out, err: s.err, signals: s.signals}) }()
-	return s
+func start(text string, args ...string) *runningCommand {
+	rc := &runningCommand{signals: make(chan os.Signal, 2), out: newLog(""), err: newLog(text), status: make(chan int, 1)}
+	go func() { rc.status <- run(args, streams{out: rc.out, err: rc.err, signals: rc.signals}) }()
+	return rc
 }
 
-func (s *started) wait(t *testing.T) int {
+func (rc *runningCommand) wait(t *testing.T) int {
 	t.Helper()
 	select {
-	case status := <-s.status:
+	case status := <-rc.status:
 		return status
 	case <-time.After(time.Minute):
-		require.FailNow(t, "the program does not end", "out: %s\nerr: %s", s.out, s.err)
+		require.FailNow(t, "the program does not end", "out: %s\nerr: %s", rc.out, rc.err)
 	}
 	return 0
 }
 
-func (s *started) reached(t *testing.T) {
+func (rc *runningCommand) reached(t *testing.T) {
 	t.Helper()
 	select {
-	case <-s.err.found:
-	case status := <-s.status:
-		require.FailNow(t, "the program ended before that", "status %d\nout: %s\nerr: %s", status, s.out, s.err)
+	case <-rc.err.found:
+	case status := <-rc.status:
+		require.FailNow(t, "the program ended before that", "status %d\nout: %s\nerr: %s", status, rc.out, rc.err)
 	case <-time.After(time.Minute):
-		require.FailNow(t, "the program does not get there", "out: %s\nerr: %s", s.out, s.err)
+		require.FailNow(t, "the program does not get there", "out: %s\nerr: %s", rc.out, rc.err)
 	}
 }
 
-func (s *started) result(t *testing.T) demo.Result {
+func (rc *runningCommand) result(t *testing.T) demo.Result {
 	t.Helper()
 	var r demo.Result
-	require.NoError(t, json.Unmarshal([]byte(s.out.String()), &r), "%s", s.out)
+	require.NoError(t, json.Unmarshal([]byte(rc.out.String()), &r), "%s", rc.out)
 	return r
 }
 
 func TestTheHoldFlagLetsClientsCheckAcknowledgedWrites(t *testing.T) {
 	long.Only(t)
-	s := start(`"nodes":[`, "demo", "--json", "--hold", "--vbuckets", "8", "--docs", "200", "--nodes", "2")
-	s.reached(t)
-	assert.Equal(t, demo.StatusComplete, s.result(t).Status, "the result does not wait for the interrupt")
+	rc := start(`"nodes":[`, "demo", "--json", "--hold", "--vbuckets", "8", "--docs", "200", "--nodes", "2")
+	rc.reached(t)
+	assert.Equal(t, demo.StatusComplete, rc.result(t).Status, "the result does not wait for the interrupt")
 
 	var held demo.Held
-	lines := strings.Split(strings.TrimSpace(s.err.String()), "\n")
+	lines := strings.Split(strings.TrimSpace(rc.err.String()), "\n")
 	require.NoError(t, json.Unmarshal([]byte(lines[len(lines)-1]), &held))
 	require.Len(t, held.Nodes, 3)
 	require.Len(t, held.Map, 8)
@@ -125,50 +125,50 @@ func TestTheHoldFlagLetsClientsCheckAcknowledgedWrites(t *testing.T) {
 	}
 	assert.Equal(t, 200, docs)
 
-	s.signals <- os.Interrupt
-	assert.Equal(t, exitComplete, s.wait(t))
+	rc.signals <- os.Interrupt
+	assert.Equal(t, exitComplete, rc.wait(t))
 	assert.NoFileExists(t, held.Acked)
 	_, err = kv.Connect(t.Context(), kv.Endpoint{Addr: held.Nodes[0].Addr}, "")
 	assert.Error(t, err, "the nodes are gone")
 }
 
 func TestFirstInterruptStopsCleanly(t *testing.T) {
-	s := start("loading documents: 0 of", "demo", "--json", "--docs", "2000000", "--vbuckets", "8")
-	s.reached(t)
-	s.signals <- os.Interrupt
-	assert.Equal(t, exitFailed, s.wait(t))
-	r := s.result(t)
+	rc := start("loading documents: 0 of", "demo", "--json", "--docs", "2000000", "--vbuckets", "8")
+	rc.reached(t)
+	rc.signals <- os.Interrupt
+	assert.Equal(t, exitFailed, rc.wait(t))
+	r := rc.result(t)
 	assert.Equal(t, demo.StatusFailed, r.Status)
 	assert.Contains(t, *r.Error, "interrupted while loading documents")
 }
 
 func TestInterruptStopsTheRebalance(t *testing.T) {
 	long.Only(t)
-	s := start("rebalance, moves: 0 of", "demo", "--json", "--docs", "500", "--vbuckets", "16",
+	rc := start("rebalance, moves: 0 of", "demo", "--json", "--docs", "500", "--vbuckets", "16",
 		"--fault", "no-add-response", "--add-timeout", "1m", "--timeout", "2m")
-	s.reached(t)
-	s.signals <- os.Interrupt
-	assert.Equal(t, exitFailed, s.wait(t))
-	r := s.result(t)
+	rc.reached(t)
+	rc.signals <- os.Interrupt
+	assert.Equal(t, exitFailed, rc.wait(t))
+	r := rc.result(t)
 	assert.Contains(t, *r.Error, "interrupted while rebalancing to n0")
 	require.Len(t, r.Rebalances, 1)
 	assert.Equal(t, "stopped", r.Rebalances[0].Outcome)
 }
 
 func TestSecondInterruptQuitsAtOnce(t *testing.T) {
-	s := start("loading documents: 0 of", "demo", "--json", "--docs", "2000000", "--vbuckets", "8")
-	s.reached(t)
-	s.signals <- os.Interrupt
-	s.signals <- os.Interrupt
-	assert.Equal(t, exitFailed, s.wait(t))
-	assert.Contains(t, *s.result(t).Error, "interrupted twice")
+	rc := start("loading documents: 0 of", "demo", "--json", "--docs", "2000000", "--vbuckets", "8")
+	rc.reached(t)
+	rc.signals <- os.Interrupt
+	rc.signals <- os.Interrupt
+	assert.Equal(t, exitFailed, rc.wait(t))
+	assert.Contains(t, *rc.result(t).Error, "interrupted twice")
 }
 
 func TestTimeoutBoundsTheRun(t *testing.T) {
 	long.Only(t)
-	s := start("", "demo", "--json", "--docs", "2000000", "--vbuckets", "8", "--timeout", "1s", "--add-timeout", "500ms")
-	assert.Equal(t, exitFailed, s.wait(t))
-	r := s.result(t)
+	rc := start("", "demo", "--json", "--docs", "2000000", "--vbuckets", "8", "--timeout", "1s", "--add-timeout", "500ms")
+	assert.Equal(t, exitFailed, rc.wait(t))
+	r := rc.result(t)
 	assert.Regexp(t, `^--timeout 1s ran out while (starting 3 nodes, 8 vbuckets, 1 replica|loading documents)$`, *r.Error)
 	assert.Contains(t, r.Failures, "documents: not all were read back")
 	assert.Contains(t, r.Failures, "rebalance 1: expected complete, did not run")

@@ -39,9 +39,9 @@ import (
 
 var realEngine = flag.String("engine", "", "run the tests of recoveries on real engines: the path of their daemon, memcached")
 
-// drill is a cluster whose operator practises recoveries. The manager and the commands run in this process, and so do the nodes unless they are
+// recoveryCluster is a cluster whose operator practises recoveries. The manager and the commands run in this process, and so do the nodes unless they are
 // real engines.
-type drill struct {
+type recoveryCluster struct {
 	t *testing.T
 	// dir has cluster.yaml and the store. backups is the folder of create-cluster.
 	dir, backups string
@@ -60,80 +60,80 @@ type drillNode struct {
 	kill func()
 }
 
-// newDrill starts a cluster without buckets.
-func newDrill(t *testing.T, nodes int) *drill {
+// newRecoveryCluster starts a cluster without buckets.
+func newRecoveryCluster(t *testing.T, nodes int) *recoveryCluster {
 	t.Helper()
-	d := &drill{t: t, dir: shortDir(t)}
-	d.backups = filepath.Join(d.dir, "backups")
-	t.Cleanup(d.stopAll)
+	rc := &recoveryCluster{t: t, dir: shortDir(t)}
+	rc.backups = filepath.Join(rc.dir, "backups")
+	t.Cleanup(rc.stopAll)
 	for range nodes {
-		d.newNode()
+		rc.newNode()
 	}
-	d.configure()
-	d.startManager()
-	d.healthy()
-	return d
+	rc.configure()
+	rc.startManager()
+	rc.healthy()
+	return rc
 }
 
-// successor stops all machines for good, and returns a new cluster that has their backups.
-func (d *drill) successor(nodes int) *drill {
-	d.stopAll()
-	next := newDrill(d.t, nodes)
-	next.backups = d.backups
+// successor stops all machines permanently, and returns a new cluster that has their backups.
+func (rc *recoveryCluster) successor(nodes int) *recoveryCluster {
+	rc.stopAll()
+	next := newRecoveryCluster(rc.t, nodes)
+	next.backups = rc.backups
 	return next
 }
 
-func (d *drill) login() (c kv.Credentials) {
+func (rc *recoveryCluster) login() (c kv.Credentials) {
 	if *realEngine != "" {
 		c = kv.Credentials{User: daemon.User, Password: "password"}
 	}
 	return c
 }
 
-func (d *drill) newNode() *drillNode {
-	addr, err := daemon.FreeAddress(d.t.Context())
-	require.NoError(d.t, err)
-	n := &drillNode{name: fmt.Sprint("n", d.named), addr: addr}
-	d.nodes, d.named = append(d.nodes, n), d.named+1
+func (rc *recoveryCluster) newNode() *drillNode {
+	addr, err := daemon.FreeAddress(rc.t.Context())
+	require.NoError(rc.t, err)
+	n := &drillNode{name: fmt.Sprint("n", rc.named), addr: addr}
+	rc.nodes, rc.named = append(rc.nodes, n), rc.named+1
 	if *realEngine != "" {
-		n.daemon, err = daemon.Prepare(d.t.Context(), daemon.Options{
-			Shearpin: "shearpin", Program: *realEngine, Dir: filepath.Join(d.dir, n.name), Addr: addr, Password: d.login().Password,
+		n.daemon, err = daemon.Prepare(rc.t.Context(), daemon.Options{
+			Shearpin: "shearpin", Program: *realEngine, Dir: filepath.Join(rc.dir, n.name), Addr: addr, Password: rc.login().Password,
 		})
-		require.NoError(d.t, err)
+		require.NoError(rc.t, err)
 	}
-	d.startNode(n)
+	rc.startNode(n)
 	return n
 }
 
-func (d *drill) startNode(n *drillNode) {
+func (rc *recoveryCluster) startNode(n *drillNode) {
 	if n.daemon == nil {
 		var node *kvnode.Node
 		var err error
-		require.Eventually(d.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
-			node, err = kvnode.Start(kvnode.Options{Name: n.name, Addr: n.addr, Dir: filepath.Join(d.dir, n.name), DiskNoSync: true, BucketsOnDemand: true})
+		require.Eventually(rc.t, func() bool { // a command that another test is starting holds a closed listener open until its exec
+			node, err = kvnode.Start(kvnode.Options{Name: n.name, Addr: n.addr, Dir: filepath.Join(rc.dir, n.name), DiskNoSync: true, BucketsOnDemand: true})
 			return !errors.Is(err, syscall.EADDRINUSE)
 		}, within, time.Millisecond)
-		require.NoError(d.t, err)
-		n.stop = func() { assert.NoError(d.t, node.Close()) }
-		n.kill = func() { node.Kill(); d.stopNodes(n) }
+		require.NoError(rc.t, err)
+		n.stop = func() { assert.NoError(rc.t, node.Close()) }
+		n.kill = func() { node.Kill(); rc.stopNodes(n) }
 		return
 	}
-	require.NoError(d.t, os.RemoveAll(n.daemon.Ready))
+	require.NoError(rc.t, os.RemoveAll(n.daemon.Ready))
 	process := exec.Command(n.daemon.Command[0], n.daemon.Command[1:]...)
-	require.NoError(d.t, process.Start())
-	n.stop = func() { assert.NoError(d.t, errors.Join(process.Process.Signal(syscall.SIGTERM), process.Wait())) }
+	require.NoError(rc.t, process.Start())
+	n.stop = func() { assert.NoError(rc.t, errors.Join(process.Process.Signal(syscall.SIGTERM), process.Wait())) }
 	n.kill = func() {
 		n.stop = nil
-		require.NoError(d.t, process.Process.Kill())
-		require.ErrorContains(d.t, process.Wait(), "killed")
+		require.NoError(rc.t, process.Process.Kill())
+		require.ErrorContains(rc.t, process.Wait(), "killed")
 	}
-	require.Eventually(d.t, func() bool {
+	require.Eventually(rc.t, func() bool {
 		text, err := os.ReadFile(n.daemon.Ready)
 		return err == nil && len(text) > 0
 	}, within, slow, "the engine does not start")
 }
 
-func (d *drill) stopNodes(nodes ...*drillNode) {
+func (rc *recoveryCluster) stopNodes(nodes ...*drillNode) {
 	var stopping sync.WaitGroup
 	for _, n := range nodes {
 		if n.stop != nil {
@@ -144,86 +144,86 @@ func (d *drill) stopNodes(nodes ...*drillNode) {
 	stopping.Wait()
 }
 
-func (d *drill) path(name string) string { return filepath.Join(d.dir, name) }
+func (rc *recoveryCluster) path(name string) string { return filepath.Join(rc.dir, name) }
 
-func (d *drill) configure() {
+func (rc *recoveryCluster) configure() {
 	text := "store: s.db\ncontrol: {socket: c.sock}\nnodes:\n"
-	for _, n := range d.nodes {
+	for _, n := range rc.nodes {
 		text += fmt.Sprintf("  - {name: %s, addr: %q}\n", n.name, n.addr)
 	}
-	if c := d.login(); c.User != "" {
+	if c := rc.login(); c.User != "" {
 		text += fmt.Sprintf("credentials: {user: %q, password: %q}\n", c.User, c.Password)
 	}
-	require.NoError(d.t, os.WriteFile(d.path("cluster.yaml"), []byte(text), 0o600))
+	require.NoError(rc.t, os.WriteFile(rc.path("cluster.yaml"), []byte(text), 0o600))
 }
 
-func (d *drill) startManager() {
-	settings, err := config.Load(d.path("cluster.yaml"))
-	require.NoError(d.t, err)
+func (rc *recoveryCluster) startManager() {
+	settings, err := config.Load(rc.path("cluster.yaml"))
+	require.NoError(rc.t, err)
 	log := slog.New(slog.DiscardHandler)
 	if os.Getenv("SHEARPIN_TEST_LOG") != "" {
-		log = slog.New(slog.NewTextHandler(d.t.Output(), nil))
+		log = slog.New(slog.NewTextHandler(rc.t.Output(), nil))
 	}
-	d.manager, err = serve.Start(d.t.Context(), settings, log, nil)
-	require.NoError(d.t, err)
+	rc.manager, err = serve.Start(rc.t.Context(), settings, log, nil)
+	require.NoError(rc.t, err)
 }
 
-func (d *drill) stopManager() {
-	if d.manager != nil {
+func (rc *recoveryCluster) stopManager() {
+	if rc.manager != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), within)
 		defer cancel()
-		assert.NoError(d.t, d.manager.Close(ctx))
-		d.manager = nil
+		assert.NoError(rc.t, rc.manager.Close(ctx))
+		rc.manager = nil
 	}
 }
 
-func (d *drill) stopAll() {
-	d.stopManager()
-	d.stopNodes(d.nodes...)
+func (rc *recoveryCluster) stopAll() {
+	rc.stopManager()
+	rc.stopNodes(rc.nodes...)
 }
 
 // restartAll restarts the manager and all engines, which then only have their persisted state.
-func (d *drill) restartAll() {
-	d.t.Log("everything restarts")
+func (rc *recoveryCluster) restartAll() {
+	rc.t.Log("everything restarts")
 	collections := map[string]map[string]int64{}
-	for name := range d.buckets() {
-		collections[name] = d.collections(name)
+	for name := range rc.buckets() {
+		collections[name] = rc.collections(name)
 	}
-	d.stopAll()
-	for _, n := range d.nodes {
-		d.startNode(n)
+	rc.stopAll()
+	for _, n := range rc.nodes {
+		rc.startNode(n)
 	}
-	d.startManager()
-	d.healthy()
+	rc.startManager()
+	rc.healthy()
 	for name, before := range collections { // the newest are not in the store yet, but must be back before the manager's regular check
-		require.Eventually(d.t, func() bool { return maps.Equal(before, d.collections(name)) }, publish.AnnounceInterval/2, slow, "%s had %v", name, before)
+		require.Eventually(rc.t, func() bool { return maps.Equal(before, rc.collections(name)) }, publish.AnnounceInterval/2, slow, "%s had %v", name, before)
 	}
 }
 
-// loseNodes destroys machines, and goes on without them until the vbuckets that only they had are recreated.
-func (d *drill) loseNodes(lost ...*drillNode) {
-	d.stopNodes(lost...)
-	d.nodes = slices.DeleteFunc(slices.Clone(d.nodes), func(n *drillNode) bool { return slices.Contains(lost, n) })
+// loseNodes destroys machines, and continues without them until the vbuckets that only they had are recreated.
+func (rc *recoveryCluster) loseNodes(lost ...*drillNode) {
+	rc.stopNodes(lost...)
+	rc.nodes = slices.DeleteFunc(slices.Clone(rc.nodes), func(n *drillNode) bool { return slices.Contains(lost, n) })
 	var names []string
 	for _, n := range lost {
 		names = append(names, n.name)
 	}
-	d.run("failover %s --allow-unsafe", strings.Join(names, " "))
+	rc.run("failover %s --allow-unsafe", strings.Join(names, " "))
 	for _, name := range names {
-		n := d.newNode()
-		d.run("nodes remove %s", name)
-		d.run("nodes add %s=%s", n.name, n.addr)
+		n := rc.newNode()
+		rc.run("nodes remove %s", name)
+		rc.run("nodes add %s=%s", n.name, n.addr)
 	}
-	d.configure()
-	d.run("rebalance")
-	d.healthy()
+	rc.configure()
+	rc.run("rebalance")
+	rc.healthy()
 }
 
 // restoreStore replaces the store with a backup. The manager stays stopped.
-func (d *drill) restoreStore(backup string) {
-	d.stopManager()
-	require.NoError(d.t, os.Remove(d.path("s.db")))
-	d.run("store restore %s", backup)
+func (rc *recoveryCluster) restoreStore(backup string) {
+	rc.stopManager()
+	require.NoError(rc.t, os.Remove(rc.path("s.db")))
+	rc.run("store restore %s", backup)
 }
 
 // transcript is the output of a command. Once the output contains the field when, it calls the field then.
@@ -245,38 +245,38 @@ func (s *transcript) Write(p []byte) (int, error) {
 	return n, err
 }
 
-func (d *drill) enter(out *transcript, format string, args ...any) (printed string, status int) {
-	d.t.Helper()
+func (rc *recoveryCluster) enter(out *transcript, format string, args ...any) (printed string, status int) {
+	rc.t.Helper()
 	line := fmt.Sprintf(format, args...)
 	words := strings.Fields(line)
 	if !strings.HasPrefix(line, "backup check") {
-		words = append(words, "--config", d.path("cluster.yaml"))
+		words = append(words, "--config", rc.path("cluster.yaml"))
 	}
 	out.signals = make(chan os.Signal, 1)
 	status = run(words, streams{in: strings.NewReader(""), out: out, err: out, signals: out.signals})
-	d.t.Logf("$ shearpin %s\n%s", line, out)
+	rc.t.Logf("$ shearpin %s\n%s", line, out)
 	return out.String(), status
 }
 
-// run enters a command that must succeed, and returns what it prints.
-func (d *drill) run(format string, args ...any) string {
-	d.t.Helper()
-	printed, status := d.enter(new(transcript), format, args...)
-	require.Equal(d.t, exitComplete, status)
+// run enters a command that must succeed, and returns its output.
+func (rc *recoveryCluster) run(format string, args ...any) string {
+	rc.t.Helper()
+	printed, status := rc.enter(new(transcript), format, args...)
+	require.Equal(rc.t, exitComplete, status)
 	return printed
 }
 
-// fails enters a command that must fail, and returns what it prints.
-func (d *drill) fails(format string, args ...any) string {
-	d.t.Helper()
-	printed, status := d.enter(new(transcript), format, args...)
-	require.Equal(d.t, exitFailed, status)
+// fails enters a command that must fail, and returns its output.
+func (rc *recoveryCluster) fails(format string, args ...any) string {
+	rc.t.Helper()
+	printed, status := rc.enter(new(transcript), format, args...)
+	require.Equal(rc.t, exitFailed, status)
 	return printed
 }
 
-func (d *drill) healthy() {
-	d.t.Helper()
-	d.run("wait --healthy --idle --timeout 2m")
+func (rc *recoveryCluster) healthy() {
+	rc.t.Helper()
+	rc.run("wait --healthy --idle --timeout 2m")
 }
 
 // advised returns the commands in a text that begin with some words, without "shearpin".
@@ -288,31 +288,33 @@ func advised(text, words string) (commands []string) {
 }
 
 // follow enters the command of some advice, which a text must have.
-func (d *drill) follow(text string, way advice.Advice) {
-	d.t.Helper()
-	require.Contains(d.t, text, way.String())
-	d.run("%s", strings.TrimPrefix(way.Command, "shearpin "))
+func (rc *recoveryCluster) follow(text string, way advice.Advice) {
+	rc.t.Helper()
+	require.Contains(rc.t, text, way.String())
+	rc.run("%s", strings.TrimPrefix(way.Command, "shearpin "))
 }
 
 // restoreEmptied enters the restores that the status advises for a bucket.
-func (d *drill) restoreEmptied(bucket string) {
-	d.t.Helper()
-	for _, command := range advised(d.run("status"), "backup restore FOLDER "+bucket+" ") {
-		d.run("%s", strings.Replace(command, "FOLDER", d.folder(bucket), 1))
+func (rc *recoveryCluster) restoreEmptied(bucket string) {
+	rc.t.Helper()
+	for _, command := range advised(rc.run("status"), "backup restore FOLDER "+bucket+" ") {
+		rc.run("%s", strings.Replace(command, "FOLDER", rc.folder(bucket), 1))
 	}
 }
 
-func (d *drill) folder(bucket string) string { return filepath.Join(d.backups, "buckets", bucket) }
+func (rc *recoveryCluster) folder(bucket string) string {
+	return filepath.Join(rc.backups, "buckets", bucket)
+}
 
-func (d *drill) uuid() string {
+func (rc *recoveryCluster) uuid() string {
 	var status rebalance.Status
-	ask(d.t, d.manager.Socket(), "/status", &status)
+	ask(rc.t, rc.manager.Socket(), "/status", &status)
 	return status.Cluster.UUID
 }
 
-func (d *drill) buckets() map[string]rebalance.BucketStatus {
+func (rc *recoveryCluster) buckets() map[string]rebalance.BucketStatus {
 	var status rebalance.Status
-	ask(d.t, d.manager.Socket(), "/status", &status)
+	ask(rc.t, rc.manager.Socket(), "/status", &status)
 	all := map[string]rebalance.BucketStatus{}
 	for _, b := range status.Buckets {
 		all[b.Name] = b
@@ -321,19 +323,19 @@ func (d *drill) buckets() map[string]rebalance.BucketStatus {
 }
 
 // onNodes calls f with a connection to a bucket on each node.
-func (d *drill) onNodes(bucket string, f func(node *kv.Client)) {
-	for _, n := range d.nodes {
-		node, err := kv.Connect(d.t.Context(), kv.Endpoint{Node: n.name, Addr: n.addr, Credentials: d.login()}, bucket)
-		require.NoError(d.t, err)
+func (rc *recoveryCluster) onNodes(bucket string, f func(node *kv.Client)) {
+	for _, n := range rc.nodes {
+		node, err := kv.Connect(rc.t.Context(), kv.Endpoint{Node: n.name, Addr: n.addr, Credentials: rc.login()}, bucket)
+		require.NoError(rc.t, err)
 		f(node)
-		require.NoError(d.t, node.Close())
+		require.NoError(rc.t, node.Close())
 	}
 }
 
 // stat returns the distinct values that the nodes report for a statistic of a bucket.
-func (d *drill) stat(bucket, group, name string) (values []string) {
-	d.onNodes(bucket, func(node *kv.Client) {
-		require.NoError(d.t, node.Stats(d.t.Context(), group, func(key, value string) {
+func (rc *recoveryCluster) stat(bucket, group, name string) (values []string) {
+	rc.onNodes(bucket, func(node *kv.Client) {
+		require.NoError(rc.t, node.Stats(rc.t.Context(), group, func(key, value string) {
 			if key == name && !slices.Contains(values, value) {
 				values = append(values, value)
 			}
@@ -358,22 +360,22 @@ type drillCollection struct {
 	MaxTTL int64  `json:"maxTTL,omitempty"`
 }
 
-func (d *drill) manifest(bucket string) (m drillManifest, uid uint64) {
+func (rc *recoveryCluster) manifest(bucket string) (m drillManifest, uid uint64) {
 	var newest kv.Manifest
-	d.onNodes(bucket, func(node *kv.Client) {
-		its, err := node.Manifest(d.t.Context())
-		require.NoError(d.t, err)
+	rc.onNodes(bucket, func(node *kv.Client) {
+		its, err := node.Manifest(rc.t.Context())
+		require.NoError(rc.t, err)
 		if its.UID >= newest.UID {
 			newest = its
 		}
 	})
-	require.NoError(d.t, json.Unmarshal(newest.Text, &m))
+	require.NoError(rc.t, json.Unmarshal(newest.Text, &m))
 	return m, newest.UID
 }
 
 // collections returns the maxTTL of each collection.
-func (d *drill) collections(bucket string) map[string]int64 {
-	m, _ := d.manifest(bucket)
+func (rc *recoveryCluster) collections(bucket string) map[string]int64 {
+	m, _ := rc.manifest(bucket)
 	all := map[string]int64{}
 	for _, c := range m.Scopes[0].Collections {
 		all[c.Name] = c.MaxTTL
@@ -385,9 +387,9 @@ func (d *drill) collections(bucket string) map[string]int64 {
 const dropped = -1
 
 // setCollection creates, edits or drops a collection.
-func (d *drill) setCollection(bucket, name string, maxTTL int64) {
-	d.t.Logf("the collection %s of %s gets the maxTTL %d", name, bucket, maxTTL)
-	m, uid := d.manifest(bucket)
+func (rc *recoveryCluster) setCollection(bucket, name string, maxTTL int64) {
+	rc.t.Logf("the collection %s of %s gets the maxTTL %d", name, bucket, maxTTL)
+	m, uid := rc.manifest(bucket)
 	all, changed := &m.Scopes[0].Collections, drillCollection{name, strconv.FormatUint(uid+8, 16), maxTTL}
 	if at := slices.IndexFunc(*all, func(c drillCollection) bool { return c.Name == name }); at >= 0 {
 		changed.UID = (*all)[at].UID
@@ -397,8 +399,10 @@ func (d *drill) setCollection(bucket, name string, maxTTL int64) {
 		*all = append(*all, changed)
 	}
 	text, err := json.Marshal(m)
-	require.NoError(d.t, err)
-	d.onNodes(bucket, func(node *kv.Client) { require.NoError(d.t, node.SetManifest(d.t.Context(), kv.Manifest{Text: text})) })
+	require.NoError(rc.t, err)
+	rc.onNodes(bucket, func(node *kv.Client) {
+		require.NoError(rc.t, node.SetManifest(rc.t.Context(), kv.Manifest{Text: text}))
+	})
 }
 
 // place is where a document is in a bucket.
@@ -411,35 +415,35 @@ type version struct {
 }
 
 // send sends a request for each document. Each request must succeed or report a missing document.
-func (d *drill) send(bucket string, places []place, request func(place) mcbp.Packet) (answers []mcbp.Frame) {
-	options := route.Options{Bucket: bucket, Credentials: d.login(), Timeout: within}
-	for _, n := range d.nodes {
+func (rc *recoveryCluster) send(bucket string, places []place, request func(place) mcbp.Packet) (answers []mcbp.Frame) {
+	options := route.Options{Bucket: bucket, Credentials: rc.login(), Timeout: within}
+	for _, n := range rc.nodes {
 		options.Seeds = append(options.Seeds, n.addr)
 	}
 	routes := route.New(options, mcbp.FeatureXerror, mcbp.FeatureCollections)
 	defer routes.Close()
 	ids := map[string]uint64{}
-	collections, _ := d.manifest(bucket)
+	collections, _ := rc.manifest(bucket)
 	for _, c := range collections.Scopes[0].Collections {
 		ids[c.Name], _ = strconv.ParseUint(c.UID, 16, 32)
 	}
 	for some := range slices.Chunk(places, 1000) {
 		var got []mcbp.Frame
 		try := func(c *assert.CollectT) {
-			m, err := routes.Newest(d.t.Context())
+			m, err := routes.Newest(rc.t.Context())
 			require.NoError(c, err)
 			requests := make([]mcbp.Packet, len(some))
 			for i, p := range some {
 				requests[i] = request(p)
 				requests[i].VBucket, requests[i].Key = m.VBucketOf(p.key), append(mcbp.AppendCollectionID(nil, uint32(ids[p.collection])), p.key...)
 			}
-			got, err = routes.Send(d.t.Context(), m, 0, requests)
+			got, err = routes.Send(rc.t.Context(), m, 0, requests)
 			require.NoError(c, err)
 			for _, answer := range got {
 				require.Contains(c, []mcbp.Status{mcbp.StatusSuccess, mcbp.StatusKeyNotFound}, answer.Status())
 			}
 		}
-		require.EventuallyWithT(d.t, try, within, slow)
+		require.EventuallyWithT(rc.t, try, within, slow)
 		answers = append(answers, got...)
 	}
 	return answers
@@ -451,27 +455,27 @@ func sortedPlaces(documents map[place]version) []place {
 	})
 }
 
-func (d *drill) write(bucket string, documents map[place]version) {
-	d.send(bucket, sortedPlaces(documents), func(p place) mcbp.Packet {
+func (rc *recoveryCluster) write(bucket string, documents map[place]version) {
+	rc.send(bucket, sortedPlaces(documents), func(p place) mcbp.Packet {
 		extras := binary.BigEndian.AppendUint32(make([]byte, 4), uint32(documents[p].expiry))
 		return mcbp.Packet{Opcode: mcbp.OpSet, Extras: extras, Value: []byte(documents[p].value)}
 	})
 }
 
 // fill writes documents that never expire, and returns them.
-func (d *drill) fill(bucket, collection, prefix string, count, size int) map[place]version {
+func (rc *recoveryCluster) fill(bucket, collection, prefix string, count, size int) map[place]version {
 	documents, value := map[place]version{}, strings.Repeat("v", size)
 	for i := range count {
 		documents[place{collection, fmt.Sprint(prefix, i)}] = version{value: value}
 	}
-	d.write(bucket, documents)
+	rc.write(bucket, documents)
 	return documents
 }
 
 // read returns those of some documents that exist.
-func (d *drill) read(bucket string, places []place) map[place]version {
-	values := d.send(bucket, places, func(place) mcbp.Packet { return mcbp.Packet{Opcode: mcbp.OpGet} })
-	metadata := d.send(bucket, places, func(place) mcbp.Packet { return mcbp.Packet{Opcode: mcbp.OpGetMeta} })
+func (rc *recoveryCluster) read(bucket string, places []place) map[place]version {
+	values := rc.send(bucket, places, func(place) mcbp.Packet { return mcbp.Packet{Opcode: mcbp.OpGet} })
+	metadata := rc.send(bucket, places, func(place) mcbp.Packet { return mcbp.Packet{Opcode: mcbp.OpGetMeta} })
 	found := map[place]version{}
 	for i, p := range places {
 		if values[i].Status() == mcbp.StatusSuccess {
@@ -481,8 +485,8 @@ func (d *drill) read(bucket string, places []place) map[place]version {
 	return found
 }
 
-func (d *drill) requireDocuments(bucket string, want map[place]version) {
-	d.t.Helper()
-	found := d.read(bucket, sortedPlaces(want))
-	require.True(d.t, maps.Equal(want, found), "%s has %d of %d documents, or their values or expiries differ", bucket, len(found), len(want))
+func (rc *recoveryCluster) requireDocuments(bucket string, want map[place]version) {
+	rc.t.Helper()
+	found := rc.read(bucket, sortedPlaces(want))
+	require.True(rc.t, maps.Equal(want, found), "%s has %d of %d documents, or their values or expiries differ", bucket, len(found), len(want))
 }

@@ -81,7 +81,7 @@ func (f *accessFlags) check(bucket string, timeout time.Duration) error {
 // options returns the configured options, overridden by the flags.
 func (f *accessFlags) options(ctx context.Context, bucket string, timeout time.Duration) (o kvclient.Options, err error) {
 	if f.Config != "" || len(f.Node) == 0 || f.needsConfig {
-		if o, err = f.configured(ctx); err != nil {
+		if o, err = f.configuredOptions(ctx); err != nil {
 			return o, err
 		}
 	}
@@ -101,8 +101,8 @@ const membersTimeout = time.Second
 // manager returns the flags that find the same configuration, and its manager.
 func (f *accessFlags) manager() *managerFlags { return &managerFlags{Config: f.Config} }
 
-// configured returns the options with which the configuration's manager reaches its nodes.
-func (f *accessFlags) configured(ctx context.Context) (o kvclient.Options, err error) {
+// configuredOptions returns the options with which the configuration's manager reaches its nodes.
+func (f *accessFlags) configuredOptions(ctx context.Context) (o kvclient.Options, err error) {
 	file, err := config.Load(f.manager().configFile())
 	if err != nil {
 		return o, err

@@ -68,8 +68,8 @@ func (c *initCommand) validate() error {
 		c.nodes[i].Agent = addr
 	}
 	for i, node := range c.nodes {
-		if mistakes := config.LikelyMistakes(node, c.nodes[:i]); len(mistakes) > 0 {
-			return badFlag("--node", printable.Text(c.Node[i]), mistakes[0].Why)
+		if suspects := config.SuspectSettings(node, c.nodes[:i]); len(suspects) > 0 {
+			return badFlag("--node", printable.Text(c.Node[i]), suspects[0].Why)
 		}
 	}
 	return cmp.Or(checkPath("--config", c.Config), c.validateHosts())

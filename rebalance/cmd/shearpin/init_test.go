@@ -34,15 +34,15 @@ func TestInitTurnsAutomaticFailoverOnIfAllNodesHaveAgents(t *testing.T) {
 		file, err := config.Parse("cluster.yaml", text)
 		require.NoError(t, err, "%s", text)
 		assert.Equal(t, mode, file.AutoFailover.Mode, agents)
-		if is := file.AutoFailover.Settings(); mode == "on" {
-			assert.Equal(t, []string{"15s", "30s"}, []string{is.After.Duration().String(), is.AddBackAfter.Duration().String()})
+		if settings := file.AutoFailover.Settings(); mode == "on" {
+			assert.Equal(t, []string{"15s", "30s"}, []string{settings.After.Duration().String(), settings.AddBackAfter.Duration().String()})
 		}
 	}
 }
 
 func TestInitReplacesNothing(t *testing.T) {
 	dir := t.TempDir()
-	initialise := func(file string, args ...string) (status int, said string) {
+	initialise := func(file string, args ...string) (status int, output string) {
 		var errs strings.Builder
 		status = run(append([]string{"init", "--config", filepath.Join(dir, file)}, args...), streams{out: io.Discard, err: &errs})
 		return status, errs.String()
@@ -52,21 +52,21 @@ func TestInitReplacesNothing(t *testing.T) {
 		require.NoError(t, err)
 		return string(text)
 	}
-	status, said := initialise("a.yaml", "--node", "n0=a:1", "--node", "n0=b:1")
-	assert.Equal(t, exitUsage, status, said)
+	status, output := initialise("a.yaml", "--node", "n0=a:1", "--node", "n0=b:1")
+	assert.Equal(t, exitUsage, status, output)
 	assert.NoFileExists(t, filepath.Join(dir, "a.yaml"))
 
-	status, said = initialise(strings.Repeat("d", max(1, 92-len(dir))) + "/a.yaml") // the folder of its socket
-	assert.Equal(t, exitUsage, status, said)
-	assert.Contains(t, said, "control.socket")
+	status, output = initialise(strings.Repeat("d", max(1, 92-len(dir))) + "/a.yaml") // the folder of its socket
+	assert.Equal(t, exitUsage, status, output)
+	assert.Contains(t, output, "control.socket")
 
-	status, said = initialise("a.yaml", "--node", "n0=a:1")
-	require.Equal(t, exitComplete, status, said)
+	status, output = initialise("a.yaml", "--node", "n0=a:1")
+	require.Equal(t, exitComplete, status, output)
 	file, token := read("a.yaml"), read(tokenFile)
 	assert.Contains(t, file, "replicas: 0", "one node has no room for a replica")
-	status, said = initialise("a.yaml")
+	status, output = initialise("a.yaml")
 	assert.Equal(t, exitFailed, status)
-	assert.Contains(t, said, "a.yaml exists")
+	assert.Contains(t, output, "a.yaml exists")
 	status, _ = initialise("b.yaml")
 	assert.Equal(t, exitComplete, status)
 	assert.Equal(t, []string{file, token}, []string{read("a.yaml"), read(tokenFile)})

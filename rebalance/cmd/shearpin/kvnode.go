@@ -118,8 +118,8 @@ func (c *kvnodeCommand) validate() error {
 	return nil
 }
 
-// ready is the startup line that says how to reach the node.
-type ready struct {
+// nodeStartup is the startup line that says how to reach the node.
+type nodeStartup struct {
 	Node  string `json:"node"`
 	Addr  string `json:"addr"`
 	Admin string `json:"admin,omitempty"`
@@ -135,7 +135,7 @@ func (c *kvnodeCommand) run(s streams) int {
 	if err != nil {
 		return fail(err, exitFailed, s)
 	}
-	up := ready{Node: node.Name(), Addr: node.Addr()}
+	up := nodeStartup{Node: node.Name(), Addr: node.Addr()}
 	clients, err := c.serveClients(node, s)
 	if clients != nil {
 		up.Management = clients.Addr()

@@ -97,7 +97,7 @@ func (w *killedWriter) write(ctx context.Context, c *kv.Client, acknowledged fun
 			} else if err != nil {
 				return err
 			}
-			w.settled(vb)
+			w.markPersisted(vb)
 		case w.rng.IntN(4) == 0:
 			f, err := c.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpObserveSeqno, VBucket: vb, Value: f.Extras()[:8]})
 			if errors.Is(err, kv.ErrClosed) {
@@ -108,7 +108,7 @@ func (w *killedWriter) write(ctx context.Context, c *kv.Client, acknowledged fun
 			if persisted := binary.BigEndian.Uint64(f.Value()[11:]); persisted < upTo {
 				continue
 			}
-			w.settled(vb)
+			w.markPersisted(vb)
 		default:
 			continue
 		}
@@ -117,8 +117,8 @@ func (w *killedWriter) write(ctx context.Context, c *kv.Client, acknowledged fun
 	}
 }
 
-// settled records that everything that the writer has written to a vbucket is on disk.
-func (w *killedWriter) settled(vb uint16) {
+// markPersisted records that everything that the writer has written to a vbucket is on disk.
+func (w *killedWriter) markPersisted(vb uint16) {
 	for i := range killedKeys {
 		if key, of := w.key(i); of == vb && len(w.values[key]) > 0 {
 			w.values[key] = w.values[key][len(w.values[key])-1:]
@@ -132,7 +132,7 @@ func (w *killedWriter) compare(t *testing.T, c *kv.Client) {
 	for i := range killedKeys {
 		key, vb := w.key(i)
 		var f mcbp.Frame
-		require.Eventually(t, func() (decided bool) { // a durable write that was under way is committed first
+		require.Eventually(t, func() (decided bool) { // a durable write that was in progress is committed first
 			var err error
 			f, err = c.Do(t.Context(), &mcbp.Packet{Opcode: mcbp.OpGet, VBucket: vb, Key: []byte(key)})
 			return assert.NoError(t, err) && f.Status() != mcbp.StatusSyncWriteRecommitInProgress
@@ -160,13 +160,13 @@ func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
 	for i := range killedWriters {
 		writers = append(writers, &killedWriter{name: i, rng: rand.New(rand.NewPCG(seed, uint64(i+1))), values: map[string][]string{}})
 	}
-	site := newProcesses(t, processes.Options{Engine: []string{"--data", "data", "--bucket", fmt.Sprintf("orders:%d", killedVBuckets)}})
-	node, err := site.StartNode(t.Context(), "n0")
+	deployment := newProcesses(t, processes.Options{Engine: []string{"--data", "data", "--bucket", fmt.Sprintf("orders:%d", killedVBuckets)}})
+	node, err := deployment.StartNode(t.Context(), "n0")
 	require.NoError(t, err)
 	for round := range *nodeKills + 1 {
 		if moments.IntN(5) == 0 {
 			node.Engine.Kill()
-			require.NoError(t, site.StartEngine(t.Context(), node))
+			require.NoError(t, deployment.StartEngine(t.Context(), node))
 		}
 		c := connectDurably(t, node)
 		require.Eventually(t, func() bool {
@@ -209,7 +209,7 @@ func TestAKilledNodeHasWhatItPersisted(t *testing.T) {
 		node.Engine.Kill()
 		group.Wait()
 		require.NoError(t, errors.Join(errs...))
-		require.NoError(t, site.StartEngine(t.Context(), node))
+		require.NoError(t, deployment.StartEngine(t.Context(), node))
 	}
 	persisted := 0
 	for _, w := range writers {

@@ -25,10 +25,10 @@ func TestANodeUsesTLSAsItsFlagsSay(t *testing.T) {
 		"and of its clients":       {flags: []string{"--tls-ca", certificate}, fails: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := start("node_started", append([]string{"kvnode", "--listen", "127.0.0.1:0", "--bucket", "orders:4", "--tls-cert", certificate, "--tls-key", key}, c.flags...)...)
-			s.reached(t)
-			var up ready
-			require.Eventually(t, func() bool { return json.Unmarshal([]byte(s.out.String()), &up) == nil }, within, time.Millisecond)
+			rc := start("node_started", append([]string{"kvnode", "--listen", "127.0.0.1:0", "--bucket", "orders:4", "--tls-cert", certificate, "--tls-key", key}, c.flags...)...)
+			rc.reached(t)
+			var up nodeStartup
+			require.Eventually(t, func() bool { return json.Unmarshal([]byte(rc.out.String()), &up) == nil }, within, time.Millisecond)
 			client, err := kv.Connect(t.Context(), kv.Endpoint{Addr: up.Addr, TLS: &tls.Config{RootCAs: trust}}, "orders")
 			if c.fails {
 				require.Error(t, err, "who has no certificate does not come in")
@@ -38,8 +38,8 @@ func TestANodeUsesTLSAsItsFlagsSay(t *testing.T) {
 			}
 			_, err = kv.Connect(t.Context(), kv.Endpoint{Addr: up.Addr}, "orders")
 			require.Error(t, err, "nothing is said in the clear")
-			s.signals <- os.Interrupt
-			assert.Equal(t, exitComplete, s.wait(t))
+			rc.signals <- os.Interrupt
+			assert.Equal(t, exitComplete, rc.wait(t))
 		})
 	}
 }

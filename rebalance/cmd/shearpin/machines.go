@@ -58,7 +58,7 @@ func awaitYes(s streams) error {
 	return awaitTyped(ctx, "yes", s)
 }
 
-// prepare takes a snapshot of the folder, and then calls write. [folderFlags.locked] restores the snapshot, unless the plan changes a machine or is printed.
+// prepare takes a snapshot of the folder, and then calls write. [folderFlags.withLock] restores the snapshot, unless the plan changes a machine or is printed.
 func (f *planFlags) prepare(write func() error) error {
 	if err := folder.TakeSnapshot(f.Folder); err != nil {
 		return err

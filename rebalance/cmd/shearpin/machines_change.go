@@ -63,7 +63,7 @@ func (c *hostChange) parseAndRun(hosts, addresses []string, s streams) int {
 
 // runOn locks the folder, and applies the request to the cluster that read returns.
 func (c *hostChange) runOn(read func() (*layout.Cluster, error), s streams) int {
-	return c.locked(s, func() int {
+	return c.withLock(s, func() int {
 		cluster, err := read()
 		if err != nil {
 			return fail(err, exitUsage, s)

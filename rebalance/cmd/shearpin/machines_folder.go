@@ -47,9 +47,9 @@ func (f *folderFlags) cluster() (*layout.Cluster, error) {
 
 var errPlanRunning = errors.New("another command is working on these machines: run this again when it has ended")
 
-// locked runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet. If work changes the
+// withLock runs work while no other command can change the folder or run a plan from it. The folder of a new cluster need not exist yet. If work changes the
 // folder but no machine, the folder is put back.
-func (f *folderFlags) locked(s streams, work func() int) int {
+func (f *folderFlags) withLock(s streams, work func() int) int {
 	dir, err := os.Open(f.Folder)
 	if err != nil {
 		return work() // which fails if it needs the folder
@@ -119,7 +119,7 @@ type (
 )
 
 func (c *machinesUpdateCommand) run(s streams) int {
-	return c.locked(s, func() int {
+	return c.withLock(s, func() int {
 		for { // the machines that an update reveals may know of later changes
 			if updated, exit := c.update(s); !updated {
 				return exit
@@ -161,7 +161,7 @@ func (c *machinesCancelCommand) validate() error { return checkPath("--folder", 
 
 func (c *machinesCancelCommand) run(s streams) int {
 	flags, killed := &folderFlags{Folder: c.Folder}, folder.BeforeCommand.Exists(c.Folder)
-	return flags.locked(s, func() int {
+	return flags.withLock(s, func() int {
 		restored, err := folder.BeforeScripts.Restore(c.Folder)
 		switch {
 		case err != nil:

@@ -30,7 +30,7 @@ func (c *keyChange) run(s streams) int {
 	if err := checkWithout(c.step, c.without); err != nil {
 		return fail(err, exitUsage, s)
 	}
-	return c.locked(s, func() int { return c.replace(s) })
+	return c.withLock(s, func() int { return c.replace(s) })
 }
 
 func checkWithout(step string, without []string) error {

@@ -10,7 +10,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/layout/folder"
 )
 
-// machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum for good.
+// machinesRecoverCommand is machines replace for a cluster whose etcd has lost its quorum permanently.
 type machinesRecoverCommand struct {
 	newMachineFlags
 
@@ -43,7 +43,7 @@ func (c *machinesRecoverCommand) declare() (cluster *layout.Cluster, begins bool
 }
 
 func (c *machinesRecoverCommand) run(s streams) int {
-	return c.locked(s, func() int { return c.rebuild(s) })
+	return c.withLock(s, func() int { return c.rebuild(s) })
 }
 
 func (c *machinesRecoverCommand) rebuild(s streams) int {

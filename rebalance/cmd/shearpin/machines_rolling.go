@@ -60,7 +60,7 @@ func (c *machinesRestartCommand) run(s streams) int {
 	}
 	work := deploy.Rolling{Command: c.Run, Reboot: c.Reboot, InPlace: c.InPlace, AddBackTimeout: min(c.Timeout, longestAddBack)}
 	work.Abandon = c.Abandon
-	return c.locked(s, func() int { return c.roll(work, s) })
+	return c.withLock(s, func() int { return c.roll(work, s) })
 }
 
 func (c *machinesUpgradeCommand) run(s streams) int {
@@ -69,7 +69,7 @@ func (c *machinesUpgradeCommand) run(s streams) int {
 		return fail(err, exitUsage, s)
 	}
 	work := deploy.Rolling{Package: c.Package, Digest: fmt.Sprintf("%x", sha256.Sum256(contents)), Force: c.Force}
-	return c.locked(s, func() int { return c.roll(work, s) })
+	return c.withLock(s, func() int { return c.roll(work, s) })
 }
 
 func (f *rollingFlags) roll(work deploy.Rolling, s streams) int {
@@ -161,7 +161,7 @@ func rollingPlan(cluster *layout.Cluster, dir string, work deploy.Rolling, statu
 	if work.Leader == "" {
 		note("The leader's machine is unknown, so it may not come last.")
 	}
-	if missing := unsettled(status); len(missing) > 0 {
+	if missing := whyUnsettled(status); len(missing) > 0 {
 		note("The cluster has not settled yet: %s.", strings.Join(missing, "; "))
 	}
 	return plan, nil
@@ -202,7 +202,7 @@ func handedOver(status client.Status, node string) (out bool, missing []string) 
 		for i := range status.Buckets {
 			status.Buckets[i].Map.Moving = 0
 		}
-		return false, unsettled(status)
+		return false, whyUnsettled(status)
 	}
 	return true, slices.Concat(busy(status.Status), notUp(status.Status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
 }

@@ -43,7 +43,7 @@ control: {socket: c.sock, listen: "127.0.0.1:1", token_file: token, tls: {certif
 	assert.Contains(t, throttle.out.String(), "7")
 }
 
-// During an outage of etcd nobody leads, and the log of a standby says why.
+// During an outage of etcd there is no leader, and the log of a standby says why.
 func TestABugReportNeedsNoLeader(t *testing.T) {
 	member, err := etcdtest.Start()
 	require.NoError(t, err)
@@ -51,7 +51,7 @@ func TestABugReportNeedsNoLeader(t *testing.T) {
 	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, node.Close()) }()
-	c := &troubled{t: t, dir: shortDir(t)}
+	c := &faultyCluster{t: t, dir: shortDir(t)}
 	file := filepath.Join(c.dir, "cluster.yaml")
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `nodes: [{name: n0, addr: %q, agent: "unix:/none"}]
 etcd: {endpoints: [%q], prefix: /shearpin/test}
@@ -60,8 +60,8 @@ control: {socket: c.sock}
 	c.start()
 	_, err = c.manager.Reload(t.Context()) // which is logged
 	require.NoError(t, err)
-	files, said := collected(t, "--config", file)
-	assert.Contains(t, said, "missing: manager: this manager ")
+	files, output := collected(t, "--config", file)
+	assert.Contains(t, output, "missing: manager: this manager ")
 	assert.Equal(t, []string{
 		"command/configuration.yaml", "command/version.txt", "manager/configuration.yaml", "manager/goroutines.txt", "manager/log.jsonl",
 		"manager/metrics.txt", "manager/version.txt", "summary.txt",

@@ -33,9 +33,9 @@ func TestCommandsVerifyTheManager(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil,
 		"nodes: [{name: n0, addr: \"127.0.0.1:1\"}]\nstore: s\ncontrol: {listen: %q, token_file: token, tls: {certificate: %q, key: k}}\n", addr, certificate), 0o600))
 	for name, c := range map[string]struct {
-		args   []string
-		status int
-		says   string
+		args    []string
+		status  int
+		message string
 	}{
 		"configuration":          {[]string{"--config", file}, exitComplete, `"id":"Bearer 0123456789abcdef"`},
 		"authority":              {[]string{"--control", server.URL + "/", "--token-file", token, "--ca", certificate}, exitComplete, `"id":"Bearer 0123456789abcdef"`},
@@ -44,6 +44,6 @@ func TestCommandsVerifyTheManager(t *testing.T) {
 	} {
 		var out, errs bytes.Buffer
 		assert.Equal(t, c.status, run(append([]string{"tree", "--json"}, c.args...), streams{out: &out, err: &errs}), name+errs.String())
-		assert.Contains(t, out.String(), c.says, name)
+		assert.Contains(t, out.String(), c.message, name)
 	}
 }

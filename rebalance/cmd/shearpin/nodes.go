@@ -58,8 +58,8 @@ func (c *nodesAddCommand) run(s streams) int {
 		if err != nil {
 			return err
 		}
-		for _, mistake := range config.LikelyMistakes(c.node, nil) {
-			warnOn(s)(mistake.Why)
+		for _, suspect := range config.SuspectSettings(c.node, nil) {
+			warnOn(s)(suspect.Why)
 		}
 		printAnswer(&c.managerFlags, s, member, func(screen *console.Console, member rebalance.Member) {
 			if member.Membership == rebalance.FailedOver {

@@ -12,7 +12,7 @@ import (
 // A node that has just frozen still shows as up, so the command begins with a rebalance, which fails.
 func TestRetiringANodeThatHasJustFrozen(t *testing.T) {
 	t.Parallel()
-	c := newTroubled(t, 3, 3, 1)
+	c := newFaultyCluster(t, 3, 3, 1)
 	c.nodes[1].Pause()
 	defer c.nodes[1].Resume()
 	printed, err := c.run("shearpin nodes retire n1")
@@ -23,14 +23,14 @@ func TestRetiringANodeThatHasJustFrozen(t *testing.T) {
 
 func TestRetiringAnUnknownNodeSaysSo(t *testing.T) {
 	t.Parallel()
-	printed, err := newTroubled(t, 1, 1, 0).run("shearpin nodes retire typo")
+	printed, err := newFaultyCluster(t, 1, 1, 0).run("shearpin nodes retire typo")
 	require.NoError(t, err, "the command can be repeated")
 	assert.Contains(t, printed, "typo is not a member: it was retired earlier, or the name is wrong")
 }
 
 func TestCheckingARetirementChangesNothing(t *testing.T) {
 	t.Parallel()
-	c := newTroubled(t, 2, 2, 0)
+	c := newFaultyCluster(t, 2, 2, 0)
 	before := c.chains()
 	printed, err := c.run("shearpin nodes retire n1 --check")
 	require.NoError(t, err, printed)

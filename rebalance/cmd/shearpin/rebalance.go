@@ -21,15 +21,15 @@ type selection struct {
 	Bucket []string `placeholder:"BUCKET" help:"Buckets to rebalance, comma-separated, in this order. Default: all."`
 }
 
-func (c *selection) validate() error {
-	if len(c.Keep) > 0 && len(c.Remove) > 0 {
-		return badFlag("--remove", strings.Join(c.Remove, ","), "cannot be combined with --keep")
+func (s *selection) validate() error {
+	if len(s.Keep) > 0 && len(s.Remove) > 0 {
+		return badFlag("--remove", strings.Join(s.Remove, ","), "cannot be combined with --keep")
 	}
 	return nil
 }
 
-func (c *selection) request() client.RebalanceRequest {
-	return client.RebalanceRequest{Keep: c.Keep, Remove: c.Remove, Buckets: c.Bucket}
+func (s *selection) request() client.RebalanceRequest {
+	return client.RebalanceRequest{Keep: s.Keep, Remove: s.Remove, Buckets: s.Bucket}
 }
 
 type rebalanceCommand struct {

@@ -30,7 +30,7 @@ func TestRecoveryFromRandomHistories(t *testing.T) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			t.Parallel()
-			h := &history{drill: newDrill(t, 3), dice: rand.New(rand.NewPCG(seed, 0)), now: model{}}
+			h := &history{recoveryCluster: newRecoveryCluster(t, 3), rng: rand.New(rand.NewPCG(seed, 0)), now: model{}}
 			for _, name := range historyBuckets {
 				h.createBucket(name)
 			}
@@ -50,9 +50,9 @@ var historyBuckets, historyCollections = []string{"orders", "stock"}, []string{d
 const historyKeys = 16
 
 type history struct {
-	*drill
+	*recoveryCluster
 
-	dice *rand.Rand
+	rng *rand.Rand
 	// now is the cluster's expected content, and saved its content at the last backup of documents.
 	now, saved model
 	// stored is its content at the last backup of its store, and storeBackup is the file.
@@ -79,7 +79,7 @@ func (m model) clone() model {
 	return c
 }
 
-func oneOf[T any](h *history, choices ...T) T { return choices[h.dice.IntN(len(choices))] }
+func oneOf[T any](h *history, choices ...T) T { return choices[h.rng.IntN(len(choices))] }
 
 // work performs random operations, including at least one backup.
 func (h *history) work() {
@@ -87,7 +87,7 @@ func (h *history) work() {
 	for range 8 {
 		steps = append(steps, oneOf(h, h.change, h.change, h.changeCollection, h.changeCollection, h.edit, h.flush, h.recreate, h.move, h.backUp, h.backUpStore))
 	}
-	h.dice.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
+	h.rng.Shuffle(len(steps), func(i, j int) { steps[i], steps[j] = steps[j], steps[i] })
 	for _, step := range steps {
 		step(oneOf(h, historyBuckets...))
 	}
@@ -95,7 +95,7 @@ func (h *history) work() {
 
 func (h *history) createBucket(name string) {
 	s := bucketSettings{
-		vbuckets: oneOf(h, 4, 8), replicas: h.dice.IntN(min(2, len(h.nodes))), quota: oneOf[int64](h, 100, 200, 300) << 20,
+		vbuckets: oneOf(h, 4, 8), replicas: h.rng.IntN(min(2, len(h.nodes))), quota: oneOf[int64](h, 100, 200, 300) << 20,
 		eviction: oneOf(h, rebalance.ValueEviction, rebalance.FullEviction),
 	}
 	h.run("buckets create %s --vbuckets %d --replicas %d --quota %dMiB --eviction %s", name, s.vbuckets, s.replicas, s.quota>>20, s.eviction)
@@ -119,9 +119,9 @@ func (h *history) changeSome(bucket string, deletes bool) {
 	b, now, written := h.now[bucket], time.Now().Unix(), map[place]version{}
 	var deleted []place
 	for _, p := range b.places() {
-		switch n := h.dice.IntN(8); {
+		switch n := h.rng.IntN(8); {
 		case n < 3:
-			v := version{fmt.Sprint(h.dice.Uint32()), oneOf(h, 0, 0, now+2*3600, now+48*3600)}
+			v := version{fmt.Sprint(h.rng.Uint32()), oneOf(h, 0, 0, now+2*3600, now+48*3600)}
 			written[p] = v
 			if limit := b.collections[p.collection]; limit > 0 && (v.expiry == 0 || v.expiry > now+limit) {
 				v.expiry = now + limit
@@ -139,7 +139,7 @@ func (h *history) changeSome(bucket string, deletes bool) {
 
 func (h *history) changeCollection(bucket string) {
 	b, name, limit := h.now[bucket], oneOf(h, historyCollections...), oneOf[int64](h, 0, 3600, 24*3600)
-	if _, exists := b.collections[name]; exists && name != defaultCollection && h.dice.IntN(3) == 0 {
+	if _, exists := b.collections[name]; exists && name != defaultCollection && h.rng.IntN(3) == 0 {
 		h.setCollection(bucket, name, dropped)
 		delete(b.collections, name)
 		maps.DeleteFunc(b.documents, func(p place, _ version) bool { return p.collection == name })
@@ -151,7 +151,7 @@ func (h *history) changeCollection(bucket string) {
 }
 
 func (h *history) edit(bucket string) {
-	switch b := h.now[bucket]; h.dice.IntN(3) {
+	switch b := h.now[bucket]; h.rng.IntN(3) {
 	case 0:
 		b.quota = oneOf[int64](h, 100, 200, 300) << 20
 		h.run("buckets edit %s --quota %dMiB", bucket, b.quota>>20)
@@ -159,7 +159,7 @@ func (h *history) edit(bucket string) {
 		b.compaction.Threshold = oneOf(h, 40, 60)
 		h.run("buckets edit %s --compaction %d", bucket, b.compaction.Threshold)
 	default:
-		b.replicas = h.dice.IntN(min(2, len(h.nodes)))
+		b.replicas = h.rng.IntN(min(2, len(h.nodes)))
 		h.run("buckets edit %s --replicas %d", bucket, b.replicas)
 		h.run("rebalance")
 	}
@@ -208,7 +208,7 @@ func (h *history) loseVBuckets() {
 		}
 		require.Eventually(h.t, func() bool { _, exit := h.enter(new(transcript), "verify %s", name); return exit == exitComplete }, within, slow)
 	}
-	survivor := h.dice.IntN(len(h.nodes))
+	survivor := h.rng.IntN(len(h.nodes))
 	h.loseNodes(slices.Delete(slices.Clone(h.nodes), survivor, survivor+1)...)
 	emptied := map[string]func(place) bool{}
 	for name, status := range h.buckets() {
@@ -218,11 +218,11 @@ func (h *history) loseVBuckets() {
 		}
 		maps.DeleteFunc(h.now[name].documents, func(p place, _ version) bool { return emptied[name](p) })
 	}
-	for range h.dice.IntN(3) {
+	for range h.rng.IntN(3) {
 		h.changeSome(oneOf(h, historyBuckets...), false)
 		h.nightly()
 	}
-	if h.dice.IntN(3) == 0 {
+	if h.rng.IntN(3) == 0 {
 		h.restartAll()
 	}
 	for _, name := range historyBuckets {
@@ -262,7 +262,7 @@ func (h *history) noteRestored(bucket string, emptied func(place) bool, printed 
 
 func (h *history) loseStore() {
 	h.restoreStore(h.storeBackup)
-	if h.dice.IntN(2) == 0 { // the operator starts the manager too early
+	if h.rng.IntN(2) == 0 { // the operator starts the manager too early
 		h.startManager()
 		h.enter(new(transcript), "janitor") // it fails if the store is outdated
 		h.stopManager()
@@ -274,15 +274,15 @@ func (h *history) loseStore() {
 	}
 	h.startManager()
 	h.healthy()
-	if h.dice.IntN(2) == 0 {
+	if h.rng.IntN(2) == 0 {
 		h.backUp("")
 	}
 }
 
 func (h *history) loseCluster() {
 	lost, existing := h.uuid(), int64(0)
-	h.drill, h.now = h.successor(1+h.dice.IntN(3)), h.saved.clone()
-	if h.dice.IntN(2) == 0 { // the bucket from init, and its first nightly backup
+	h.recoveryCluster, h.now = h.successor(1+h.rng.IntN(3)), h.saved.clone()
+	if h.rng.IntN(2) == 0 { // the bucket from init, and its first nightly backup
 		existing = 256 << 20
 		h.run("buckets create orders --vbuckets 4 --replicas 0")
 		h.nightly()

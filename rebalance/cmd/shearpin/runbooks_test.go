@@ -43,95 +43,95 @@ const (
 )
 
 // troubles cause the problem that each runbook solves, by the heading above its commands.
-var troubles = map[string]func(s *site){
-	"Upgrade engines by hand": func(*site) {},
+var troubles = map[string]func(rc *runbookCluster){
+	"Upgrade engines by hand": func(*runbookCluster) {},
 
-	nodeIsDown:       func(s *site) { s.machines[1].kv.end(syscall.SIGKILL) },
-	"Move to agents": func(*site) {},
-	"Back from agents": func(s *site) {
-		m := s.machines[0]
-		s.startAgent(m)
-		s.require("shearpin nodes edit "+m.name+" --agent "+m.agentAddr, "")
-		s.configure(s.members())
-		s.require("shearpin reload", "")
+	nodeIsDown:       func(rc *runbookCluster) { rc.machines[1].kv.end(syscall.SIGKILL) },
+	"Move to agents": func(*runbookCluster) {},
+	"Back from agents": func(rc *runbookCluster) {
+		m := rc.machines[0]
+		rc.startAgent(m)
+		rc.require("shearpin nodes edit "+m.name+" --agent "+m.agentAddr, "")
+		rc.configure(rc.members())
+		rc.require("shearpin reload", "")
 	},
 
 	"Make room":  fillDisk,
 	powerFailure: cutPower,
 
-	deletedByMistake: func(s *site) {
-		s.require("shearpin backup create orders backups/orders", "1000 changes")
+	deletedByMistake: func(rc *runbookCluster) {
+		rc.require("shearpin backup create orders backups/orders", "1000 changes")
 		for doc := range 1000 {
-			require.NoError(s.t, s.documents.clients[0].Delete(s.t.Context(), workload.NewContent(1, 100).Key(doc), 0))
+			require.NoError(rc.t, rc.documents.clients[0].Delete(rc.t.Context(), workload.NewContent(1, 100).Key(doc), 0))
 		}
-		s.require("shearpin backup create orders backups/orders", "incremental, 1000 changes")
+		rc.require("shearpin backup create orders backups/orders", "incremental, 1000 changes")
 	},
 
-	"A lost manager": func(s *site) { s.manager.end(syscall.SIGKILL) },
-	lostStoreFile: func(s *site) {
-		s.require("shearpin store backup shearpin.backup", "")
-		s.require("shearpin rebalance --remove n0", "")
-		s.require("shearpin rebalance --add n0="+s.machines[0].addr+",rack-a", "")
-		s.manager.end(syscall.SIGKILL)
-		require.NoError(s.t, os.Remove(filepath.Join(s.dir, "shearpin.db")))
+	"A lost manager": func(rc *runbookCluster) { rc.manager.end(syscall.SIGKILL) },
+	lostStoreFile: func(rc *runbookCluster) {
+		rc.require("shearpin store backup shearpin.backup", "")
+		rc.require("shearpin rebalance --remove n0", "")
+		rc.require("shearpin rebalance --add n0="+rc.machines[0].addr+",rack-a", "")
+		rc.manager.end(syscall.SIGKILL)
+		require.NoError(rc.t, os.Remove(filepath.Join(rc.dir, "shearpin.db")))
 	},
-	withoutBackup: func(s *site) {
-		s.manager.end(syscall.SIGKILL)
-		require.NoError(s.t, os.Remove(filepath.Join(s.dir, "shearpin.db")))
-		s.startManager() // as often as the service is allowed to try
-		_ = s.manager.cmd.Wait()
+	withoutBackup: func(rc *runbookCluster) {
+		rc.manager.end(syscall.SIGKILL)
+		require.NoError(rc.t, os.Remove(filepath.Join(rc.dir, "shearpin.db")))
+		rc.startManager() // as often as the service is allowed to try
+		_ = rc.manager.cmd.Wait()
 	},
-	"A rebalance that failed": func(s *site) {
-		s.startNode(s.machines[4])
-		s.fault(s.machines[4], http.MethodPost, "/faults", `{"match": {"direction": "received", "opcodes": ["DCP_ADD_STREAM"]}, "do": {"action": "drop"}}`)
+	"A rebalance that failed": func(rc *runbookCluster) {
+		rc.startNode(rc.machines[4])
+		rc.fault(rc.machines[4], http.MethodPost, "/faults", `{"match": {"direction": "received", "opcodes": ["DCP_ADD_STREAM"]}, "do": {"action": "drop"}}`)
 		var started struct{ ID string }
-		s.require("shearpin rebalance --detach --json --add n4="+s.machines[4].addr+",rack-a > id", "")
-		text, err := os.ReadFile(filepath.Join(s.dir, "id"))
-		require.NoError(s.t, err)
-		require.NoError(s.t, json.Unmarshal(text, &started))
-		s.awaitStatus(func(status rebalance.Status) bool { return status.Progress != nil && status.Progress.MovesPlanned > 0 })
-		s.machines[4].kv.end(syscall.SIGKILL)
+		rc.require("shearpin rebalance --detach --json --add n4="+rc.machines[4].addr+",rack-a > id", "")
+		text, err := os.ReadFile(filepath.Join(rc.dir, "id"))
+		require.NoError(rc.t, err)
+		require.NoError(rc.t, json.Unmarshal(text, &started))
+		rc.awaitStatus(func(status rebalance.Status) bool { return status.Progress != nil && status.Progress.MovesPlanned > 0 })
+		rc.machines[4].kv.end(syscall.SIGKILL)
 		var report rebalance.Report
-		s.ask("/reports/"+started.ID, &report)
-		require.Equal(s.t, rebalance.Failed, report.Outcome)
-		s.configure(s.members())
-		s.require("shearpin reload", "")
-		s.own = []string{"host=" + s.machines[4].host}
+		rc.ask("/reports/"+started.ID, &report)
+		require.Equal(rc.t, rebalance.Failed, report.Outcome)
+		rc.configure(rc.members())
+		rc.require("shearpin reload", "")
+		rc.own = []string{"host=" + rc.machines[4].host}
 	},
 }
 
 // cutPower kills all services once the documents are on disk, and starts them again without n1.
-func cutPower(s *site) {
-	for _, m := range s.machines[:4] {
-		engine, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr}, "orders")
-		require.NoError(s.t, err)
-		copies, err := engine.VBucketStates(s.t.Context())
-		require.NoError(s.t, err)
+func cutPower(rc *runbookCluster) {
+	for _, m := range rc.machines[:4] {
+		engine, err := kv.Connect(rc.t.Context(), kv.Endpoint{Node: m.name, Addr: m.addr}, "orders")
+		require.NoError(rc.t, err)
+		copies, err := engine.VBucketStates(rc.t.Context())
+		require.NoError(rc.t, err)
 		for vb, info := range copies {
-			require.NoError(s.t, engine.SeqnoPersistence(s.t.Context(), vb, info.HighSeqno))
+			require.NoError(rc.t, engine.SeqnoPersistence(rc.t.Context(), vb, info.HighSeqno))
 		}
-		require.NoError(s.t, engine.Close())
+		require.NoError(rc.t, engine.Close())
 	}
-	s.manager.end(syscall.SIGKILL)
-	for _, m := range s.machines[:4] {
+	rc.manager.end(syscall.SIGKILL)
+	for _, m := range rc.machines[:4] {
 		if m.kv.end(syscall.SIGKILL); m.name != "n1" {
-			s.startNode(m)
-			s.awaitNode(m)
+			rc.startNode(m)
+			rc.awaitNode(m)
 		}
 	}
-	s.startManager()
-	s.awaitStatus(func(status rebalance.Status) bool {
+	rc.startManager()
+	rc.awaitStatus(func(status rebalance.Status) bool {
 		notBack := func(n rebalance.NodeStatus) bool { return n.Node != "n1" && n.State != rebalance.NodeUp }
 		return status.Unsafe != nil && !slices.ContainsFunc(status.Nodes, notBack)
 	})
 }
 
 // fillDisk returns when the manager has noticed.
-func fillDisk(s *site) {
-	full := s.machines[1]
-	s.fault(full, http.MethodPost, "/faults", `{"do": {"action": "full-disk"}}`)
-	s.write()
-	s.awaitStatus(func(status rebalance.Status) bool {
+func fillDisk(rc *runbookCluster) {
+	full := rc.machines[1]
+	rc.fault(full, http.MethodPost, "/faults", `{"do": {"action": "full-disk"}}`)
+	rc.write()
+	rc.awaitStatus(func(status rebalance.Status) bool {
 		return slices.ContainsFunc(status.Nodes, func(n rebalance.NodeStatus) bool { return n.Node == full.name && n.Problem == rebalance.NodeFull })
 	})
 }
@@ -193,17 +193,17 @@ func TestRunbooks(t *testing.T) {
 			if book.title == "Upgrade engines by hand" {
 				engine = "7.2"
 			}
-			s := newSite(t, engine)
-			trouble(s)
-			s.idle = book.title == deletedByMistake || book.title == powerFailure
+			rc := newRunbookCluster(t, engine)
+			trouble(rc)
+			rc.idle = book.title == deletedByMistake || book.title == powerFailure
 			if book.title != nodeIsDown { // there they begin after the failover
-				s.write()
+				rc.write()
 			}
 			for _, line := range book.lines {
-				s.enter(line)
+				rc.enter(line)
 			}
-			s.requireDocuments()
-			s.requireConfigured()
+			rc.requireDocuments()
+			rc.requireConfigured()
 		})
 	}
 	for title := range troubles {

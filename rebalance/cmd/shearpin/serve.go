@@ -27,8 +27,8 @@ func (c *serveCommand) validate() error {
 	return cmp.Or(checkPath("--config", c.Config), checkPath("--ready", c.Ready))
 }
 
-// serving is the startup line that says how to reach the manager.
-type serving struct {
+// managerStartup is the startup line that says how to reach the manager.
+type managerStartup struct {
 	Socket string `json:"socket,omitempty"`
 	Addr   string `json:"addr,omitempty"`
 }
@@ -108,7 +108,7 @@ func (c *serveCommand) serve(file *config.Config, log *slog.Logger, level *slog.
 			}
 		}
 	}()
-	err = announce(serving{Socket: manager.Socket(), Addr: manager.Addr()}, c.Ready, s)
+	err = announce(managerStartup{Socket: manager.Socket(), Addr: manager.Addr()}, c.Ready, s)
 	if err == nil {
 		select {
 		case <-s.signals:

@@ -17,23 +17,23 @@ import (
 // login is that of managers and agents at the engines.
 var login = kv.Credentials{User: "manager", Password: "correct horse"}
 
-func newProcesses(t *testing.T, options processes.Options) *processes.Site {
+func newProcesses(t *testing.T, options processes.Options) *processes.Cluster {
 	t.Helper()
 	options.Credentials = &login
-	site, err := processes.New(options)
+	deployment, err := processes.New(options)
 	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, site.Close()) })
-	return site
+	t.Cleanup(func() { require.NoError(t, deployment.Close()) })
+	return deployment
 }
 
 // After a manager is killed, the next one continues with its store.
 func TestASecondManagerProcessSucceedsTheFirst(t *testing.T) {
 	long.Only(t)
-	site := newProcesses(t, processes.Options{})
-	_, err := site.StartNode(t.Context(), "n0")
+	deployment := newProcesses(t, processes.Options{})
+	_, err := deployment.StartNode(t.Context(), "n0")
 	require.NoError(t, err)
 	for _, name := range []string{"m0", "m1"} {
-		manager, err := site.StartManager(t.Context(), name, processes.DefaultStore)
+		manager, err := deployment.StartManager(t.Context(), name, processes.DefaultStore)
 		require.NoError(t, err)
 		api := manager.Client()
 		t.Cleanup(api.Close)

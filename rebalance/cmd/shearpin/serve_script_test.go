@@ -16,10 +16,10 @@ import (
 )
 
 // await waits until is returns true, or fails the script after a long time.
-func await(ts *testscript.TestScript, what string, is func() bool) {
+func await(ts *testscript.TestScript, what string, matches func() bool) {
 	ticker := time.NewTicker(5 * time.Millisecond)
 	defer ticker.Stop()
-	for limit := time.After(within); !is(); {
+	for limit := time.After(within); !matches(); {
 		select {
 		case <-ticker.C:
 		case <-limit:
@@ -44,7 +44,7 @@ func configure(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 // upAt waits for the line of JSON that a process writes to a file when it is up.
-func upAt(ts *testscript.TestScript, file string) (up ready) {
+func upAt(ts *testscript.TestScript, file string) (up nodeStartup) {
 	await(ts, file, func() bool {
 		text, err := os.ReadFile(ts.MkAbs(file))
 		return err == nil && json.Unmarshal(text, &up) == nil

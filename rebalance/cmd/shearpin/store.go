@@ -39,7 +39,7 @@ type (
 
 func (c *storeBackupCommand) run(s streams) int {
 	return call(&c.managerFlags, s, func(api *client.Client, ctx context.Context) (map[string]any, error) {
-		if err := replaceable(c.File); err != nil {
+		if err := checkReplaceable(c.File); err != nil {
 			return nil, err
 		}
 		var text bytes.Buffer
@@ -50,8 +50,8 @@ func (c *storeBackupCommand) run(s streams) int {
 	}, fixedText[map[string]any]("wrote %s", c.File))
 }
 
-// replaceable returns an error if path exists and is not an older backup. Above all, this protects the store itself, which the manager has open.
-func replaceable(path string) error {
+// checkReplaceable returns an error if path exists and is not an older backup. Above all, this protects the store itself, which the manager has open.
+func checkReplaceable(path string) error {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -27,24 +27,24 @@ func TestARecoveryWithoutEtcdChoosesABackup(t *testing.T) {
 		require.NoError(t, errors.Join(os.WriteFile(path, backup.Bytes(), 0o600), os.Chtimes(path, written, written)))
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "damaged"), nil, 0o600))
-	for name, story := range map[string]struct{ backup, nightly, origin, says, fails string }{
-		"the newest":    {nightly: "?", origin: "b", says: "taken from " + filepath.Join(dir, "b")},
-		"a named one":   {backup: filepath.Join(dir, "a"), nightly: "?", origin: "a", says: "taken from " + filepath.Join(dir, "a")},
-		"none":          {nightly: "none", says: "rebuilt from the nodes"},
+	for name, story := range map[string]struct{ backup, nightly, origin, message, fails string }{
+		"the newest":    {nightly: "?", origin: "b", message: "taken from " + filepath.Join(dir, "b")},
+		"a named one":   {backup: filepath.Join(dir, "a"), nightly: "?", origin: "a", message: "taken from " + filepath.Join(dir, "a")},
+		"none":          {nightly: "none", message: "rebuilt from the nodes"},
 		"a wrong name":  {backup: filepath.Join(dir, "missing"), nightly: "?", fails: "missing"},
 		"a damaged one": {nightly: "damaged", fails: "damaged: store: not a backup"},
 	} {
-		var said strings.Builder
+		var output strings.Builder
 		command := storeRecoverCommand{Backup: story.backup, EtcdData: dir}
-		old, err := command.oldStore(t.Context(), "/shearpin", filepath.Join(dir, story.nightly), streams{out: &said})
+		old, err := command.oldStore(t.Context(), "/shearpin", filepath.Join(dir, story.nightly), streams{out: &output})
 		if story.fails != "" {
 			require.ErrorContains(t, err, story.fails, name)
-			assert.NotContains(t, said.String(), "taken from", name)
+			assert.NotContains(t, output.String(), "taken from", name)
 			continue
 		}
 		require.NoError(t, err, name)
 		origin, _, _ := old.Get(t.Context(), "origin") // an empty store has none
 		assert.Equal(t, story.origin, string(origin), name)
-		assert.Contains(t, said.String(), story.says, name)
+		assert.Contains(t, output.String(), story.message, name)
 	}
 }

@@ -56,7 +56,7 @@ type waitResult struct {
 func (c *waitCommand) run(s streams) int {
 	status, exit := c.await(s)
 	if exit == exitComplete {
-		c.show(waitResult{Done: true, Missing: []string{}, FailedOver: failedOver(status.Members)}, c.achieved(status), s)
+		c.show(waitResult{Done: true, Missing: []string{}, FailedOver: failedOver(status.Members)}, c.describeMet(status), s)
 	}
 	return exit
 }
@@ -149,23 +149,23 @@ func (c *waitCommand) poll(ctx context.Context, api *client.Client, elapsed time
 		}
 	}
 	if c.Settled {
-		missing = append(missing, unsettled(status)...)
+		missing = append(missing, whyUnsettled(status)...)
 	}
 	if c.also != nil {
 		missing = append(missing, c.also(status)...)
 	}
-	return status, append(missing, unserved(status, c.Buckets)...), nil
+	return status, append(missing, unservedBuckets(status, c.Buckets)...), nil
 }
 
 // The library judges the cluster itself. The functions below add what only the command knows about: the other managers, and the buckets of the configuration.
 
-// unsettled says why no machine should be taken away.
-func unsettled(status client.Status) []string {
-	return slices.Concat(reasons(status.Status, rebalance.Settled), uncreated(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
+// whyUnsettled says why no machine should be taken away.
+func whyUnsettled(status client.Status) []string {
+	return slices.Concat(reasons(status.Status, rebalance.Settled), missingBuckets(status), trouble.Texts(trouble.ManagerFailures(status.Managers)))
 }
 
 func unbalanced(status client.Status) []string {
-	return append(reasons(status.Status, rebalance.Balanced), uncreated(status)...)
+	return append(reasons(status.Status, rebalance.Balanced), missingBuckets(status)...)
 }
 
 func unhealthy(status rebalance.Status) []string { return reasons(status, rebalance.Healthy) }
@@ -177,8 +177,8 @@ func reasons(status rebalance.Status, wanted rebalance.Condition) []string {
 	return conditions.Reasons(conditions.Unmet(status, wanted))
 }
 
-// uncreated lists the buckets of the configuration that don't exist yet.
-func uncreated(status client.Status) (missing []string) {
+// missingBuckets lists the buckets of the configuration that don't exist yet.
+func missingBuckets(status client.Status) (missing []string) {
 	for _, b := range status.Configuration.Missing {
 		missing = append(missing, b.String())
 	}
@@ -194,8 +194,8 @@ func failedOver(members []rebalance.Member) (names []string) {
 	return names
 }
 
-// unserved says which of the buckets clients cannot use yet, and why.
-func unserved(status client.Status, buckets []string) (missing []string) {
+// unservedBuckets says which of the buckets clients cannot use yet, and why.
+func unservedBuckets(status client.Status, buckets []string) (missing []string) {
 	for _, name := range buckets {
 		i := slices.IndexFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Name == name })
 		if i < 0 {
@@ -213,8 +213,8 @@ func unserved(status client.Status, buckets []string) (missing []string) {
 	return missing
 }
 
-// achieved summarises the conditions that were met.
-func (c *waitCommand) achieved(status client.Status) string {
+// describeMet summarises the conditions that were met.
+func (c *waitCommand) describeMet(status client.Status) string {
 	var met []string
 	for _, condition := range []struct {
 		wanted bool

@@ -109,7 +109,7 @@ func TestWaitNamesEachUnmetCondition(t *testing.T) {
 		whole := client.Status{Status: status}
 		assert.Equal(t, c.want[healthy], unhealthy(status), name)
 		assert.Equal(t, c.want[balanced], unbalanced(whole), name)
-		assert.Equal(t, c.want[serving], unserved(whole, []string{"orders"}), name)
+		assert.Equal(t, c.want[serving], unservedBuckets(whole, []string{"orders"}), name)
 	}
 }
 

@@ -128,13 +128,13 @@ func Saved(folder string) Advice {
 	return Advice{"To see them, run this on that machine", command("backup show", folder)}
 }
 
-// KeptHasMore is the alternative to [Diverged] if some of these copies have more changes of their own than their actives.
-func KeptHasMore(bucket, node string) Advice {
+// DivergedHasMore is the alternative to [Diverged] if some of these copies have more changes of their own than their actives.
+func DivergedHasMore(bucket, node string) Advice {
 	return Advice{"Promote the copies on " + node + " that have more changes than their actives; this asks for confirmation", command("promote-kept", bucket, node)}
 }
 
-// Kept is the alternative to [Diverged] for one vbucket.
-func Kept(bucket string, vb uint16, node string) Advice {
+// DivergedVBucket is the alternative to [Diverged] for one vbucket.
+func DivergedVBucket(bucket string, vb uint16, node string) Advice {
 	return Advice{"Make this copy active; clients lose the changes that only the current active has", command("promote-kept", bucket, node, "--vbuckets", fmt.Sprint(vb))}
 }
 
@@ -429,22 +429,22 @@ func And(nodes []string) string {
 
 // Once merges texts that differ only in the node's name into one line, which lists the other nodes at its end.
 func Once(nodes, texts []string) (lines []string) {
-	var said []string
+	var output []string
 	at, others := map[string]int{}, map[string][]string{}
 	for i, text := range texts {
-		is := strings.ReplaceAll(text, nodes[i], "\x00")
-		switch _, known := at[is]; {
-		case slices.Contains(said, text): // it names all nodes
+		current := strings.ReplaceAll(text, nodes[i], "\x00")
+		switch _, known := at[current]; {
+		case slices.Contains(output, text): // it names all nodes
 		case known:
-			others[is] = append(others[is], nodes[i])
+			others[current] = append(others[current], nodes[i])
 		default:
-			at[is] = len(lines)
+			at[current] = len(lines)
 			lines = append(lines, text)
 		}
-		said = append(said, text)
+		output = append(output, text)
 	}
-	for is, nodes := range others {
-		lines[at[is]] += "; the same for " + And(nodes)
+	for current, nodes := range others {
+		lines[at[current]] += "; the same for " + And(nodes)
 	}
 	return lines
 }

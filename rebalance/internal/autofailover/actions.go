@@ -135,7 +135,7 @@ func (f *facts) confirms(a *attempt) error {
 			f.Nodes[i].Witnesses, f.Nodes[i].BadDisk = a.basis.Nodes[j].Witnesses, a.basis.Nodes[j].BadDisk
 		}
 	}
-	if f.Settings.Mode != cluster.AutoFailoverOn || len(lists.Exclude(a.nodes, lists.Union(f.names(node.down), f.Unfinished)...)) > 0 {
+	if f.Settings.Mode != cluster.AutoFailoverOn || len(lists.Exclude(a.nodes, lists.Union(f.names(node.isDown), f.Unfinished)...)) > 0 {
 		return errRecovered
 	}
 	return f.refusal(a.nodes)

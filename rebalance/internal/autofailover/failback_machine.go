@@ -37,11 +37,11 @@ func (m *failbackMachine) observe(f *facts) (crashed []string) {
 	for _, name := range f.FailbackNodes() {
 		since, wasHealthy := before[name]
 		switch n := f.member(name); {
-		case n.healthy() && wasHealthy:
+		case n.isHealthy() && wasHealthy:
 			m.healthySince[name] = since
-		case n.healthy():
+		case n.isHealthy():
 			m.healthySince[name] = f.At
-		case wasHealthy && n.suspect():
+		case wasHealthy && n.isSuspect():
 			crashed = append(crashed, name)
 		}
 	}

@@ -39,7 +39,7 @@ func describeOutage(n node) string {
 // outageSteps returns an incident step for each of the nodes, dated when the node went down.
 func (m *machine) outageSteps(nodes []string) (steps []cluster.IncidentStep) {
 	for _, n := range m.last.Nodes {
-		if at := n.Since; slices.Contains(nodes, n.Name) && n.suspect() {
+		if at := n.Since; slices.Contains(nodes, n.Name) && n.isSuspect() {
 			if n.hasBadDisk() {
 				at = m.since[n.Name]
 			}

@@ -54,39 +54,39 @@ type machine struct {
 }
 
 // observe processes the next snapshot, and marks bad disks in it. It returns the nodes whose failover must be checked now, or nil. Pass the result of
-// the check to [machine.answered].
+// the check to [machine.handleCheckResult].
 func (m *machine) observe(f *facts) (check []string) {
 	if m.mustReset(f) {
 		*m = machine{began: f.At, checking: m.checking}
 	}
 	m.disks.observe(f)
 	m.last = *f
-	if m.cutOff && !f.majority() {
+	if m.cutOff && !f.hasMajority() {
 		return nil
 	}
 	if m.cutOff {
 		m.began, m.since, m.cutOff = f.At, nil, false
 	}
 	m.follow(f)
-	nodes := m.due()
-	if nodes == nil && !f.majority() { // there may be no witness left to confirm that they are down
+	nodes := m.dueNodes()
+	if nodes == nil && !f.hasMajority() { // there may be no witness left to confirm that they are down
 		nodes = lists.Keep(f.suspects(), m.isOverdue)
 	}
 	if len(nodes) == 0 {
 		nodes = f.Unfinished
 	}
 	onlyWaiting := len(nodes) == 0
-	nodes = lists.Union(lists.Keep(lists.Intersect(f.names(node.down), f.FailedOver), m.isOverdue), nodes)
+	nodes = lists.Union(lists.Keep(lists.Intersect(f.names(node.isDown), f.FailedOver), m.isOverdue), nodes)
 	switch {
 	case m.checking:
 		return nil
 	case len(nodes) == 0:
 		m.checked, m.decision = nil, nil
 		return nil
-	case onlyWaiting && f.busy() != nil && m.decision != nil: // "busy" would hide why the buckets wait
+	case onlyWaiting && f.whyBusy() != nil && m.decision != nil: // "busy" would hide why the buckets wait
 		return nil
 	}
-	if err := cmp.Or(f.refusal(nodes), f.busy()); err != nil {
+	if err := cmp.Or(f.refusal(nodes), f.whyBusy()); err != nil {
 		m.checked, m.cutOff = nil, kindOf(err) == cluster.RefusedNoMajority
 		m.decide(plan{nodes: nodes}, err)
 		return nil
@@ -115,7 +115,7 @@ func (m *machine) follow(f *facts) {
 	for _, n := range f.Nodes {
 		at, known := m.since[n.Name]
 		switch {
-		case !n.suspect():
+		case !n.isSuspect():
 		case known:
 			since[n.Name] = at
 		case n.Silent(): // silence is detected late, so backdate it
@@ -126,10 +126,10 @@ func (m *machine) follow(f *facts) {
 			since[n.Name] = f.At
 		}
 	}
-	down := lists.Exclude(f.names(node.down), f.FailedOver...)
+	down := lists.Exclude(f.names(node.isDown), f.FailedOver...)
 	if len(down) > 0 {
 		// Nothing is gained by failing over a node without copies, unless it is being added back: it may have joined a bucket, and would block the rebuild.
-		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBack()))
+		down = lists.Union(catalog.InChains(f.Buckets, down), lists.Intersect(down, f.addedBackNodes()))
 	}
 	for _, name := range lists.Exclude(m.down, down...) {
 		if m.changed = f.At; f.At.Sub(m.since[name]) >= f.Settings.After.Duration() {
@@ -172,16 +172,16 @@ func (m *machine) dueAt() time.Time {
 	return all
 }
 
-// awaited returns the nodes with copies that may have gone down too, and so delay a decision that is due. A killed engine is noticed at once, but a
+// awaitedNodes returns the nodes with copies that may have gone down too, and so delay a decision that is due. A killed engine is noticed at once, but a
 // silent one only after a timeout, and witnesses may then have to confirm it.
-func (m *machine) awaited() []string {
+func (m *machine) awaitedNodes() []string {
 	f, due := &m.last, m.dueAt()
 	if len(m.down) == 0 || f.At.Before(due) || f.At.Sub(due) > 2*f.Frozen {
 		return nil
 	}
 	names := f.names(func(n node) bool {
-		if n.suspect() {
-			return !n.down() && f.At.Sub(m.since[n.Name]) <= f.Frozen+probeTimeout
+		if n.isSuspect() {
+			return !n.isDown() && f.At.Sub(m.since[n.Name]) <= f.Frozen+probeTimeout
 		}
 		heard := n.Heard
 		if n.Problem == cluster.NodeSlow || n.Problem == cluster.NodeNoAgent {
@@ -195,9 +195,9 @@ func (m *machine) awaited() []string {
 	return catalog.InChains(f.Buckets, names)
 }
 
-// due returns the nodes to decide on, or nil.
-func (m *machine) due() (nodes []string) {
-	if len(m.awaited()) > 0 {
+// dueNodes returns the nodes to decide on, or nil.
+func (m *machine) dueNodes() (nodes []string) {
+	if len(m.awaitedNodes()) > 0 {
 		return nil
 	}
 	for _, name := range m.down {
@@ -213,14 +213,14 @@ func (m *machine) wait() time.Duration {
 	switch left := m.dueAt().Sub(m.last.At); {
 	case len(m.down) > 0 && left > 0:
 		return min(left, pollInterval)
-	case len(m.awaited()) > 0:
+	case len(m.awaitedNodes()) > 0:
 		return min(max(-left, firstWait), pollInterval)
 	}
 	return pollInterval
 }
 
-// answered records the result of a check, including the failover if the mode is "on". It ignores a check that began before a timer reset.
-func (m *machine) answered(nodes []string, p plan, err error, now time.Time) {
+// handleCheckResult records the result of a check, including the failover if the mode is "on". It ignores a check that began before a timer reset.
+func (m *machine) handleCheckResult(nodes []string, p plan, err error, now time.Time) {
 	m.checking = false
 	if slices.Equal(nodes, m.checked) {
 		m.next, m.pause = now.Add(m.pause), min(2*m.pause, maxCheckInterval)

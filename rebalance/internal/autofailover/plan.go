@@ -36,7 +36,7 @@ func (f *facts) plan(nodes []string, refused map[string]error) plan {
 	p := plan{scope: failover.Scope{}, waiting: waitingBuckets{}}
 	var left, awaited []string
 	for _, doc := range f.Buckets {
-		spared := lists.Exclude(f.AwaitedBy(doc, f.FailedOver), lists.Intersect(nodes, f.names(node.down))...)
+		spared := lists.Exclude(f.AwaitedBy(doc, f.FailedOver), lists.Intersect(nodes, f.names(node.isDown))...)
 		leaving := lists.Keep(lists.Exclude(nodes, spared...), func(name string) bool { return catalog.Needs(doc, name) })
 		if leaving == nil {
 			continue

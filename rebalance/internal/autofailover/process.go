@@ -91,7 +91,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	case pollDue:
 		p.poll(c, now)
 	case probed:
-		if m.probe.answered(m.witnesses) {
+		if m.probe.recordWitnesses(m.witnesses) {
 			p.poll(c, now)
 		}
 	case decided:
@@ -100,7 +100,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		if errors.Is(m.err, errRecovered) {
 			p.machine.checking = false
 		} else {
-			p.machine.answered(m.nodes, m.plan, m.err, now)
+			p.machine.handleCheckResult(m.nodes, m.plan, m.err, now)
 		}
 		if m.err == nil {
 			p.announce(c) // announce it now, because the next snapshot clears the decision
@@ -108,14 +108,14 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 	case rebuildTried:
 		if errors.Is(m.err, errOnlyFailedLeft) {
-			cause := p.schedule.exhausted()
+			cause := p.schedule.handleExhausted()
 			p.record(c, func(h *catalog.Healing) { retryLater(h, now, cause) })
 			break
 		}
-		p.schedule.rebuildTried(m.err, now)
+		p.schedule.handleRebuildAttempt(m.err, now)
 		p.setObstacle(m.err)
 	case returnTried:
-		p.returns.tried(m.err, now)
+		p.returns.handleAttempt(m.err, now)
 		if m.err != nil && !errors.Is(m.err, errPreempted) {
 			p.log.Warn("node_not_added_back", "node", m.node, "err", m.err)
 			p.record(c, func(h *catalog.Healing) { recordFailedReturn(h, []string{m.node}, now, m.err) })
@@ -163,13 +163,13 @@ func (p *process) poll(c *actors.Context, now time.Time) {
 		}
 		if nodes := p.machine.observe(f); nodes != nil {
 			p.begin(c, f, nodes)
-		} else if awaited := p.machine.awaited(); len(awaited) > 0 {
+		} else if awaited := p.machine.awaitedNodes(); len(awaited) > 0 {
 			health.CheckNow(c.System(), awaited)
 		}
 	}
 	p.returns.observe(f)
 	defer func() { p.statuses.Store(new(slices.Clone(p.returns.statuses))) }()
-	if p.returns.abandons(f) {
+	if p.returns.shouldAbandon(f) {
 		p.abandon()
 	}
 	for _, name := range p.failbacks.observe(f) {
@@ -307,12 +307,12 @@ func (p *process) handleEvent(c *actors.Context, event cluster.Event) {
 		docs, err := p.Buckets.List(c.Ctx())
 		allBuckets := err == nil && len(e.Report.Buckets) >= len(docs)
 		if e.Report.Who == addBackOrigin {
-			nodes, basis, left := p.returns.ended(&e.Report), p.returns.basis, p.returns.left
+			nodes, basis, left := p.returns.handleRebalanceEnd(&e.Report), p.returns.basis, p.returns.left
 			p.record(c, func(h *catalog.Healing) { returnEnded(h, &basis, &e.Report, nodes, left, allBuckets) })
 			return
 		}
 		allHealthy := allBuckets && !slices.ContainsFunc(p.Members.Active(), func(n cluster.Node) bool { return p.Health.Node(n.Name).State != cluster.NodeUp })
-		continues := p.schedule.ended(&e.Report, len(docs))
+		continues := p.schedule.handleRebalanceEnd(&e.Report, len(docs))
 		p.record(c, func(h *catalog.Healing) { rebalanceEnded(h, &e.Report, allHealthy, continues) })
 	}
 }

@@ -41,24 +41,24 @@ func (f *facts) rebuildDue() bool {
 	return !at.IsZero() && !f.At.Before(at) && !f.Rebuilding
 }
 
-// unhealthy returns the nodes that some buckets need, and that are not up or whose agents don't answer.
-func (f *facts) unhealthy(docs ...store.BucketDoc) []string {
+// unhealthyNodes returns the nodes that some buckets need, and that are not up or whose agents don't answer.
+func (f *facts) unhealthyNodes(docs ...store.BucketDoc) []string {
 	return f.names(func(n node) bool {
 		return (!n.up() || !n.Connected) && slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return catalog.Needs(doc, n.Name) })
 	})
 }
 
-// unfinished returns the nodes whose failover is incomplete in a bucket.
-func (f *facts) unfinished(doc store.BucketDoc) []string {
+// incompleteFailovers returns the nodes whose failover is incomplete in a bucket.
+func (f *facts) incompleteFailovers(doc store.BucketDoc) []string {
 	return lists.Intersect(lists.Exclude(f.Unfinished, f.AwaitedBy(doc, f.FailedOver)...), doc.Map.Nodes())
 }
 
 // bucketObstacle returns why no vbucket of a bucket can be moved now, or nil.
 func (f *facts) bucketObstacle(doc store.BucketDoc) error {
-	if unhealthy := f.unhealthy(doc); len(unhealthy) > 0 {
+	if unhealthy := f.unhealthyNodes(doc); len(unhealthy) > 0 {
 		return fmt.Errorf("not all remaining nodes are up: %s", strings.Join(unhealthy, ", "))
 	}
-	if unfinished := f.unfinished(doc); len(unfinished) > 0 {
+	if unfinished := f.incompleteFailovers(doc); len(unfinished) > 0 {
 		return fmt.Errorf("the failover of %s is not complete", strings.Join(unfinished, ", "))
 	}
 	return nil
@@ -142,7 +142,7 @@ func (f *facts) rebuildOrder(members []cluster.Node, failed failures, checkRoom 
 		return order, errOnlyFailedLeft
 	}
 	for _, doc := range f.Buckets {
-		if obstacle == nil && (canBuild(planner.Avoid{}, doc) || len(f.unfinished(doc)) > 0) {
+		if obstacle == nil && (canBuild(planner.Avoid{}, doc) || len(f.incompleteFailovers(doc)) > 0) {
 			obstacle = cmp.Or(f.bucketObstacle(doc), fmt.Errorf(
 				"the missing replicas can only go to nodes that are full or have a failing disk: %s", strings.Join(full[doc.Name], ", ")))
 		}
@@ -238,7 +238,7 @@ func restoreRebuild(h *catalog.Healing, r *cluster.Report, replaced *catalog.Pen
 }
 
 // rebalanceEnded updates the state after any rebalance. allHealthy means that it has covered all buckets, and that all active members are up.
-// continues is the result of [schedule.ended].
+// continues is the result of [schedule.handleRebalanceEnd].
 func rebalanceEnded(h *catalog.Healing, r *cluster.Report, allHealthy, continues bool) {
 	switch {
 	case r.Who != automaticOrigin:

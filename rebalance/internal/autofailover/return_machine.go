@@ -26,8 +26,8 @@ const (
 // returnMachine decides when to add back nodes that were failed over automatically. Its timers restart with each new manager.
 type returnMachine struct {
 	seen  time.Time
-	nodes map[string]*returning
-	// running are the nodes of the attempt or rebalance that is under way, if any. preparing means that the attempt has no result yet.
+	nodes map[string]*pendingReturn
+	// running are the nodes of the attempt or rebalance that is in progress, if any. preparing means that the attempt has no result yet.
 	running   []string
 	preparing bool
 	// basis is the stored state at the start of that attempt, and unhealthy the nodes that were
@@ -41,8 +41,8 @@ type returnMachine struct {
 	statuses []cluster.Return
 }
 
-// returning is a node whose return is pending.
-type returning struct {
+// pendingReturn is a node whose return is pending.
+type pendingReturn struct {
 	// failedOver is the time of the failover, and identifies it. healthySince is zero while the node is unhealthy.
 	failedOver, healthySince time.Time
 	// failures counts the failed attempts, cause is the last error, and retry is the earliest time for the next attempt.
@@ -53,9 +53,9 @@ type returning struct {
 	postponed []string
 }
 
-// healthy reports whether a node is fit to take data: it is neither down, full nor flapping. A lack
+// isHealthy reports whether a node is fit to take data: it is neither down, full nor flapping. A lack
 // of memory only concerns its bucket.
-func (n node) healthy() bool {
+func (n node) isHealthy() bool {
 	return n.up() && n.Connected && (n.Problem == "" || n.Problem == cluster.NodeFull && n.FullBuckets != "")
 }
 
@@ -76,26 +76,26 @@ func delayOf(s cluster.AutoFailoverSettings, earlier int) time.Duration {
 // observe processes the next snapshot, and updates m.statuses.
 func (m *returnMachine) observe(f *facts) {
 	known, suspended := m.nodes, f.At.Sub(m.seen) > suspendGap
-	m.seen, m.nodes, m.statuses = f.At, map[string]*returning{}, nil
+	m.seen, m.nodes, m.statuses = f.At, map[string]*pendingReturn{}, nil
 	if !addsBack(f.Settings) {
 		return
 	}
 	for _, p := range f.Returns {
 		r, n := known[p.Node], f.member(p.Node)
 		if r == nil || !r.failedOver.Equal(p.Since) {
-			r = &returning{failedOver: p.Since}
+			r = &pendingReturn{failedOver: p.Since}
 		}
 		m.nodes[p.Node] = r
 		next := cluster.Return{Node: p.Node, Running: slices.Contains(m.running, p.Node)}
 		switch {
-		case !n.healthy():
+		case !n.isHealthy():
 			r.healthySince = time.Time{}
 		case r.healthySince.IsZero() || suspended:
 			r.healthySince = f.At
 		}
 		switch {
 		case next.Running:
-		case n.healthy():
+		case n.isHealthy():
 			next.At = latest(r.healthySince.Add(delayOf(f.Settings, p.Earlier)), r.retry)
 			if err := cmp.Or(f.returnObstacle(p), r.cause); err != nil {
 				next.Obstacle = err.Error()
@@ -120,9 +120,9 @@ func (m *returnMachine) start(f *facts) string {
 			continue
 		}
 		// Include the other nodes that have been added back, or the rebalance would be refused because of their diverged copies.
-		others := lists.Intersect(f.addedBack(), f.names(node.healthy))
+		others := lists.Intersect(f.addedBackNodes(), f.names(node.isHealthy))
 		m.running, m.preparing, m.basis = lists.Union([]string{next.Node}, others), true, f.Healing
-		m.unhealthy = f.unhealthy(f.Buckets...)
+		m.unhealthy = f.unhealthyNodes(f.Buckets...)
 		m.chooseBuckets(f)
 		m.statuses[i] = cluster.Return{Node: next.Node, Running: true}
 		return next.Node
@@ -160,37 +160,37 @@ func namesOf(docs []store.BucketDoc) (names []string) {
 	return names
 }
 
-// abandons reports whether to cancel the running attempt, which blocks failovers and the janitor while it saves diverged changes.
-func (m *returnMachine) abandons(f *facts) bool {
-	return m.preparing && (f.Maintenance || len(lists.Exclude(f.unhealthy(f.Buckets...), m.unhealthy...)) > 0)
+// shouldAbandon reports whether to cancel the running attempt, which blocks failovers and the janitor while it saves diverged changes.
+func (m *returnMachine) shouldAbandon(f *facts) bool {
+	return m.preparing && (f.Maintenance || len(lists.Exclude(f.unhealthyNodes(f.Buckets...), m.unhealthy...)) > 0)
 }
 
 // errPreempted ends an attempt without counting it as a failure: something more urgent has come up, or an operator has intervened.
 var errPreempted = errors.New("the add-back was preempted")
 
-// tried records the result of an attempt. After a success, the rebalance has started, and may even have ended.
-func (m *returnMachine) tried(err error, now time.Time) {
+// handleAttempt records the result of an attempt. After a success, the rebalance has started, and may even have ended.
+func (m *returnMachine) handleAttempt(err error, now time.Time) {
 	switch m.preparing = false; {
 	case errors.Is(err, errPreempted):
 		m.running = nil
 	case err != nil:
-		m.failed(err, now)
+		m.handleFailure(err, now)
 	}
 }
 
-// ended records the end of the add-back rebalance, and returns the nodes that it was for.
-func (m *returnMachine) ended(r *cluster.Report) (nodes []string) {
+// handleRebalanceEnd records the end of the add-back rebalance, and returns the nodes that it was for.
+func (m *returnMachine) handleRebalanceEnd(r *cluster.Report) (nodes []string) {
 	nodes = m.running
 	if r.Outcome == cluster.Failed && !hasYielded(r) {
-		m.failed(r.Err, r.Ended)
+		m.handleFailure(r.Err, r.Ended)
 	}
 	m.running = nil
 	return nodes
 }
 
-// failed schedules a retry for the nodes of the attempt, with the same backoff as a rebuild. If one
+// handleFailure schedules a retry for the nodes of the attempt, with the same backoff as a rebuild. If one
 // bucket is to blame, the others go on at once.
-func (m *returnMachine) failed(err error, now time.Time) {
+func (m *returnMachine) handleFailure(err error, now time.Time) {
 	bucket := failedBucket(err)
 	for _, name := range m.running {
 		r := m.nodes[name]
@@ -232,8 +232,8 @@ func (f *facts) member(name string) node {
 	return node{}
 }
 
-// addedBack returns the nodes that were added back automatically, but not rebalanced in yet. They still count towards max_nodes.
-func (f *facts) addedBack() []string {
+// addedBackNodes returns the nodes that were added back automatically, but not rebalanced in yet. They still count towards max_nodes.
+func (f *facts) addedBackNodes() []string {
 	return lists.Exclude(f.names(func(n node) bool { return f.Expects(n.Name) }), f.FailedOver...)
 }
 
@@ -254,7 +254,7 @@ func (f *facts) damageIn(p catalog.PendingReturn, doc store.BucketDoc) error {
 		return fmt.Errorf("vbuckets of %q are in conflict", doc.Name)
 	case hasOldCopies && slices.ContainsFunc(f.Losses[doc.Name], mayHave):
 		return fmt.Errorf("durable writes to %q may have been lost, and the node may have some that would not be saved with its diverged changes", doc.Name)
-	case slices.Contains(f.unfinished(doc), p.Node):
+	case slices.Contains(f.incompleteFailovers(doc), p.Node):
 		return fmt.Errorf("the failover of %s is not complete", p.Node)
 	}
 	return nil

@@ -38,7 +38,7 @@ func (s *Service) bringBack(ctx context.Context, basis *facts, nodes, buckets []
 		}
 	}()
 	name, planned := nodes[0], basis.returnOrder(nodes, buckets)
-	isOut := !slices.Contains(basis.addedBack(), name)
+	isOut := !slices.Contains(basis.addedBackNodes(), name)
 	if isOut {
 		for _, doc := range basis.bucketsFor(name, planned) {
 			if err := s.Janitor.Load(ctx, name, []store.BucketDoc{doc}); err != nil {
@@ -219,7 +219,7 @@ func returnEnded(h, basis *catalog.Healing, r *cluster.Report, nodes []string, l
 
 // expectReturns records a pending return for each failed-over node, and adds the nodes to h.Count unless they are counted already.
 func expectReturns(h *catalog.Healing, nodes []string, p plan, f *facts) {
-	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBack())...))
+	h.Count += len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	for _, name := range nodes {
 		if next := f.nextReturn(name, p); slices.Contains(f.FailedOver, name) { // only waiting buckets were left
 			h.SetReturn(next)
@@ -242,7 +242,7 @@ func (f *facts) nextReturn(name string, p plan) catalog.PendingReturn {
 	for _, doc := range f.Buckets {
 		part := p.scope[doc.Name]
 		leftEarlier := f.Expects(name) && !slices.Contains(before.Without, doc.Name) &&
-			(!catalog.Needs(doc, name) || slices.Contains(f.unfinished(doc), name))
+			(!catalog.Needs(doc, name) || slices.Contains(f.incompleteFailovers(doc), name))
 		leavesNow := catalog.Needs(doc, name) && slices.Contains(part.Nodes, name)
 		switch {
 		case !leftEarlier && !leavesNow:

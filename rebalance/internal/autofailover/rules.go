@@ -70,14 +70,14 @@ type node struct {
 	Loading bool
 }
 
-// suspect reports whether a node has a problem that a failover would solve. Wrong credentials don't count: they affect many nodes at once.
-func (n node) suspect() bool {
+// isSuspect reports whether a node has a problem that a failover would solve. Wrong credentials don't count: they affect many nodes at once.
+func (n node) isSuspect() bool {
 	return n.hasBadDisk() || n.Gone() || n.Starting() || n.State == cluster.NodeDown && n.Problem == cluster.NodeWarmupOOM
 }
 
-// down reports whether a suspect node is confirmed down. If its agent is silent, that takes a witness: the fault may be in the manager's network.
-func (n node) down() bool {
-	return n.suspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
+// isDown reports whether a suspect node is confirmed down. If its agent is silent, that takes a witness: the fault may be in the manager's network.
+func (n node) isDown() bool {
+	return n.isSuspect() && (n.Problem != cluster.NodeNoAgent || len(n.Witnesses) > 0)
 }
 
 func (n node) up() bool { return n.State == cluster.NodeUp && !n.hasBadDisk() }
@@ -97,10 +97,10 @@ func (f *facts) names(which func(node) bool) (names []string) {
 
 // suspects returns the suspect nodes that count against the majority. A failed-over node doesn't, or
 // one waiting bucket could prevent the next failover of all others.
-func (f *facts) suspects() []string { return lists.Exclude(f.names(node.suspect), f.FailedOver...) }
+func (f *facts) suspects() []string { return lists.Exclude(f.names(node.isSuspect), f.FailedOver...) }
 
-// majority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
-func (f *facts) majority() bool {
+// hasMajority reports whether enough nodes are up. Otherwise it may be the manager that is cut off.
+func (f *facts) hasMajority() bool {
 	up, down := len(f.names(node.up)), len(f.suspects())
 	return up > down || up == down && f.HalfIsEnough
 }
@@ -127,7 +127,7 @@ func kindOf(err error) cluster.AutoFailoverRefusal {
 
 // refusal returns why nodes must not be failed over, or nil. It only uses the snapshot.
 func (f *facts) refusal(nodes []string) error {
-	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBack())...))
+	added := len(lists.Exclude(nodes, lists.Union(f.FailedOver, f.addedBackNodes())...))
 	switch {
 	case f.Maintenance:
 		return refuse(cluster.RefusedMaintenance, "a maintenance window is open")
@@ -135,7 +135,7 @@ func (f *facts) refusal(nodes []string) error {
 		return refuse(cluster.RefusedHeld, "%v", f.Held)
 	case slices.ContainsFunc(f.Nodes, func(n node) bool { return !n.HasAgent }):
 		return refuse(cluster.RefusedOther, "%v", settings.ErrNoWitness)
-	case !f.majority():
+	case !f.hasMajority():
 		return refuse(cluster.RefusedNoMajority, "%d nodes are down and %d are up, so the manager may be cut off", len(f.suspects()), len(f.names(node.up)))
 	case added > 0 && f.Count > 0 && f.Count+added > f.Settings.MaxNodes:
 		return refuse(cluster.RefusedMaxNodes, "the count of automatic failovers is %d, and %d more would exceed the limit of %d", f.Count, added, f.Settings.MaxNodes)
@@ -145,8 +145,8 @@ func (f *facts) refusal(nodes []string) error {
 	return f.plan(nodes, nil).refusal()
 }
 
-// busy returns why a failover has to wait for the orchestrator.
-func (f *facts) busy() error {
+// whyBusy returns why a failover has to wait for the orchestrator.
+func (f *facts) whyBusy() error {
 	switch {
 	case f.State == cluster.FailingOver:
 		return refuse(cluster.RefusedBusy, "another failover is running")

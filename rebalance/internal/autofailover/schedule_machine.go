@@ -12,7 +12,7 @@ import (
 type schedule struct {
 	// probes has an entry for each node whose agent is silent, unless at least two replicating nodes can serve as witnesses.
 	probes map[string]*probe
-	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is under way.
+	// nextRebuild is when a rebuild may be tried again. starting means that an attempt is in progress.
 	nextRebuild time.Time
 	starting    bool
 	// failed lists the copies that the rebuild has failed to build since its last backoff, and cause is the latest error. Neither is stored: a new
@@ -27,7 +27,7 @@ type probe struct {
 	witnesses []string
 }
 
-// probeOrder asks agents to contact a node's engine. Pass the result to [probe.answered].
+// probeOrder asks agents to contact a node's engine. Pass the result to [probe.recordWitnesses].
 type probeOrder struct {
 	probe  *probe
 	node   string
@@ -46,19 +46,19 @@ func (s *schedule) findWitnesses(f *facts) (start []probeOrder) {
 		if f.Nodes[i].Witnesses = f.replicaWitnesses(n.Name); len(f.Nodes[i].Witnesses) > 1 || f.Buckets == nil {
 			continue
 		}
-		is := cmp.Or(s.probes[n.Name], new(probe))
-		probes[n.Name], f.Nodes[i].Witnesses = is, is.witnesses
-		if !is.running {
-			is.running = true
-			start = append(start, probeOrder{is, n.Name, f.names(func(other node) bool { return other.Connected && other.Name != n.Name })})
+		probe := cmp.Or(s.probes[n.Name], new(probe))
+		probes[n.Name], f.Nodes[i].Witnesses = probe, probe.witnesses
+		if !probe.running {
+			probe.running = true
+			start = append(start, probeOrder{probe, n.Name, f.names(func(other node) bool { return other.Connected && other.Name != n.Name })})
 		}
 	}
 	s.probes = probes
 	return start
 }
 
-// answered records the agents that could not reach the engine, and reports whether they differ from last time.
-func (p *probe) answered(witnesses []string) (changed bool) {
+// recordWitnesses records the agents that could not reach the engine, and reports whether they differ from last time.
+func (p *probe) recordWitnesses(witnesses []string) (changed bool) {
 	changed = !slices.Equal(p.witnesses, witnesses)
 	*p = probe{witnesses: witnesses}
 	return changed
@@ -91,8 +91,8 @@ func (s *schedule) nextStep(f *facts, checking bool) rebuildStep {
 	return startRebuild
 }
 
-// rebuildTried records the result of an attempt to start the rebuild.
-func (s *schedule) rebuildTried(err error, now time.Time) {
+// handleRebuildAttempt records the result of an attempt to start the rebuild.
+func (s *schedule) handleRebuildAttempt(err error, now time.Time) {
 	if s.starting = false; err != nil {
 		s.postpone(now)
 	}
@@ -101,9 +101,9 @@ func (s *schedule) rebuildTried(err error, now time.Time) {
 // maxFailed is how many copies may fail before the rebuild skips whole buckets. That many failures suggest a common cause.
 const maxFailed = 16
 
-// ended handles the end of any rebalance in a cluster with that many buckets. It reports whether this
+// handleRebalanceEnd handles the end of any rebalance in a cluster with that many buckets. It reports whether this
 // was a failed rebuild that should continue at once, skipping the failed copy or bucket.
-func (s *schedule) ended(r *cluster.Report, buckets int) (continues bool) {
+func (s *schedule) handleRebalanceEnd(r *cluster.Report, buckets int) (continues bool) {
 	if r.Who != automaticOrigin || r.Outcome != cluster.Failed || hasYielded(r) {
 		return false
 	}
@@ -121,8 +121,8 @@ func (s *schedule) ended(r *cluster.Report, buckets int) (continues bool) {
 	return true
 }
 
-// exhausted handles [errOnlyFailedLeft]. It returns the last error, and clears the failed copies so that they are retried after the backoff.
-func (s *schedule) exhausted() (cause error) {
+// handleExhausted handles [errOnlyFailedLeft]. It returns the last error, and clears the failed copies so that they are retried after the backoff.
+func (s *schedule) handleExhausted() (cause error) {
 	s.starting, s.failed = false, failures{}
 	return s.cause
 }

@@ -27,7 +27,7 @@ func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
 		"a node that is down":    {&cluster.NodeDownError{Node: "n1"}, nil},
 	} {
 		var s schedule
-		assert.Equal(t, c.want != nil, s.ended(failedRebuild(7, c.cause), 1), name)
+		assert.Equal(t, c.want != nil, s.handleRebalanceEnd(failedRebuild(7, c.cause), 1), name)
 		assert.Equal(t, c.want, s.failed.copies, name)
 	}
 }
@@ -35,15 +35,15 @@ func TestWhichCopyAFailedRebuildLeavesOut(t *testing.T) {
 func TestARebuildPausesIfCopyAfterCopyFails(t *testing.T) {
 	var s schedule
 	for vb := range uint16(maxFailed) {
-		assert.True(t, s.ended(failedRebuild(vb, errors.New("refused")), 1))
+		assert.True(t, s.handleRebalanceEnd(failedRebuild(vb, errors.New("refused")), 1))
 	}
-	assert.False(t, s.ended(failedRebuild(maxFailed, errors.New("refused")), 1))
+	assert.False(t, s.handleRebalanceEnd(failedRebuild(maxFailed, errors.New("refused")), 1))
 	assert.Empty(t, s.failed.copies)
 }
 
 func TestARebuildContinuesDespiteDivergedCopies(t *testing.T) {
 	diverged := &cluster.DivergedCopies{Bucket: "a", Copies: cluster.Divergence{{VB: 3, Node: "n0"}, {VB: 5, Node: "n1"}}}
 	var s schedule
-	assert.True(t, s.ended(&cluster.Report{Who: automaticOrigin, Outcome: cluster.Failed, Err: diverged}, 1))
+	assert.True(t, s.handleRebalanceEnd(&cluster.Report{Who: automaticOrigin, Outcome: cluster.Failed, Err: diverged}, 1))
 	assert.Equal(t, []planner.Copy{{Bucket: "a", VB: 3, Node: "n0"}, {Bucket: "a", VB: 5, Node: "n1"}}, s.failed.copies)
 }

@@ -35,7 +35,7 @@ type Parts struct {
 	Members     *catalog.Members
 	Buckets     *catalog.Buckets
 	Maintenance *catalog.MaintenanceWindow
-	Commanded   *catalog.Kept[catalog.CommandedAutoFailover]
+	Commanded   *catalog.Cached[catalog.CommandedAutoFailover]
 	// Shared means that several managers share the store, which elects the leader.
 	Shared bool
 
@@ -94,11 +94,11 @@ func (s *Service) applies(c *catalog.CommandedAutoFailover) bool {
 
 // current returns the settings in force, with their defaults.
 func (s *Service) current() cluster.AutoFailoverSettings {
-	is := s.Settings.Load().AutoFailover
+	autoFailoverSettings := s.Settings.Load().AutoFailover
 	if last := s.Commanded.Last(); s.applies(last) {
-		is = last.AutoFailoverSettings
+		autoFailoverSettings = last.AutoFailoverSettings
 	}
-	return settings.MergeAutoFailover(is, is)
+	return settings.MergeAutoFailover(autoFailoverSettings, autoFailoverSettings)
 }
 
 // prepare updates the store for new settings. Mode "on" locks out releases without automatic failover; other modes cancel a pending rebuild.
@@ -154,19 +154,19 @@ func (s *Service) edit(ctx context.Context, edit func(*catalog.Healing)) error {
 
 // Status implements Cluster.AutoFailover.
 func (s *Service) Status() cluster.AutoFailover {
-	is := cluster.AutoFailover{AutoFailoverSettings: s.current()}
-	if is.Mode == cluster.AutoFailoverOff {
-		return cluster.AutoFailover{AutoFailoverSettings: cluster.AutoFailoverSettings{Mode: is.Mode}}
+	auto := cluster.AutoFailover{AutoFailoverSettings: s.current()}
+	if auto.Mode == cluster.AutoFailoverOff {
+		return cluster.AutoFailover{AutoFailoverSettings: cluster.AutoFailoverSettings{Mode: auto.Mode}}
 	}
 	healing := s.Members.Latest().Healing
-	is.Decision, is.Count = s.decision.Load(), healing.Count
-	if at := s.datesOf(&healing, time.Now()).rebuildAt(is.AutoFailoverSettings, healing.Rebuild); !at.IsZero() {
-		is.Rebuild = &cluster.Rebuild{At: at.UTC(), Running: rebuilding(s.Snapshot())}
-		if obstacle := s.obstacle.Load(); obstacle != nil && !is.Rebuild.Running {
-			is.Rebuild.Obstacle = *obstacle
+	auto.Decision, auto.Count = s.decision.Load(), healing.Count
+	if at := s.datesOf(&healing, time.Now()).rebuildAt(auto.AutoFailoverSettings, healing.Rebuild); !at.IsZero() {
+		auto.Rebuild = &cluster.Rebuild{At: at.UTC(), Running: rebuilding(s.Snapshot())}
+		if obstacle := s.obstacle.Load(); obstacle != nil && !auto.Rebuild.Running {
+			auto.Rebuild.Obstacle = *obstacle
 		}
 	}
-	return is
+	return auto
 }
 
 // Returns lists the pending returns, including those that the process has not seen yet.

@@ -79,8 +79,8 @@ func (b *bucket) vbuckets() []uint16 {
 	return vbs
 }
 
-// pace waits until the rate limit allows some more bytes.
-func (b *bucket) pace(ctx context.Context, bytes int) error {
+// throttle waits until the rate limit allows some more bytes.
+func (b *bucket) throttle(ctx context.Context, bytes int) error {
 	for b.limiter != nil && bytes > 0 {
 		n := min(bytes, b.limiter.Burst())
 		if err := b.limiter.WaitN(ctx, n); err != nil {
@@ -116,7 +116,7 @@ func (b *bucket) retry(ctx context.Context, work int, try func(context.Context, 
 			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case errors.As(err, new(permanent)), errors.As(err, new(*kv.FeatureError)), isForbidden(err):
+		case errors.As(err, new(permanentError)), errors.As(err, new(*kv.FeatureError)), isForbidden(err):
 			return err
 		case left < work && (!late || !errors.Is(err, context.DeadlineExceeded)):
 			deadline, work, last = time.Now().Add(b.timeout), left, err

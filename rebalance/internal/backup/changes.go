@@ -31,7 +31,7 @@ type changeWriter struct{ encoder *zstd.Encoder }
 
 // save writes the changes of a stream that was requested at start, and returns once they are on disk. If there are none, or after an error, there is no file. throttle is called with the size of each change.
 func (w *changeWriter) save(
-	path string, start position, frames iter.Seq2[mcbp.Frame, error], pace func(bytes int) error,
+	path string, start position, frames iter.Seq2[mcbp.Frame, error], throttle func(bytes int) error,
 ) (end position, saved file, err error) {
 	end, saved.After = start, start.Seqno
 	var out *os.File
@@ -43,18 +43,18 @@ func (w *changeWriter) save(
 		}
 		if out == nil {
 			if out, err = createFile(path); err != nil {
-				return permanent{err}
+				return permanentError{err}
 			}
 			sum = sha256.New()
 			if err = w.reset(io.MultiWriter(out, sum)); err != nil {
-				return permanent{err}
+				return permanentError{err}
 			}
 		}
 		if _, err := w.encoder.Write(f); err != nil {
-			return permanent{err}
+			return permanentError{err}
 		}
 		saved.Changes++
-		return pace(len(f))
+		return throttle(len(f))
 	}
 	for f, failed := range frames {
 		if err = failed; err == nil {
@@ -75,7 +75,7 @@ func (w *changeWriter) save(
 			saved.SHA256 = fmt.Sprintf("%x", sum.Sum(nil))
 			return end, saved, nil
 		}
-		err = permanent{err}
+		err = permanentError{err}
 	}
 	_, _ = out.Close(), os.Remove(path) // no index lists it, so a leftover is deleted when the backup completes
 	return end, saved, err
@@ -91,7 +91,7 @@ func (w *changeWriter) reset(out io.Writer) (err error) {
 }
 
 // checkSize finds files that are missing or cut off, without reading them.
-func checkSize(f located) error {
+func checkSize(f locatedFile) error {
 	info, err := os.Stat(f.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -107,7 +107,7 @@ func checkSize(f located) error {
 }
 
 // checkContent compares a file with its checksum.
-func checkContent(f located) error {
+func checkContent(f locatedFile) error {
 	if err := checkSize(f); err != nil {
 		return err
 	}
@@ -115,7 +115,7 @@ func checkContent(f located) error {
 }
 
 // readChecked lets read consume any part of a file, and then compares all of it with its checksum.
-func readChecked(f located, read func(io.Reader) error) error {
+func readChecked(f locatedFile, read func(io.Reader) error) error {
 	in, err := os.Open(f.path)
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ type changeReader struct {
 
 // finalVersions yields the last change of each key in a vbucket's files. A change is only valid until the next iteration. All files are verified before
 // the first change is yielded.
-func (r *changeReader) finalVersions(files []located, yield func(change) error) error {
+func (r *changeReader) finalVersions(files []locatedFile, yield func(change) error) error {
 	count := 0
 	for _, f := range files {
 		count += f.Changes
@@ -159,7 +159,7 @@ func (r *changeReader) finalVersions(files []located, yield func(change) error) 
 }
 
 // replay yields all changes in some files, but never more than the index says.
-func (r *changeReader) replay(files []located, each func(mcbp.Frame) error) (err error) {
+func (r *changeReader) replay(files []locatedFile, each func(mcbp.Frame) error) (err error) {
 	if r.decoder == nil { // with a concurrency of 1 it has no goroutine, and needn't be closed
 		if r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(window)); err != nil {
 			return err
@@ -174,7 +174,7 @@ func (r *changeReader) replay(files []located, each func(mcbp.Frame) error) (err
 	return nil
 }
 
-func (r *changeReader) frames(f located, in io.Reader, each func(mcbp.Frame) error) error {
+func (r *changeReader) frames(f locatedFile, in io.Reader, each func(mcbp.Frame) error) error {
 	err := r.decoder.Reset(in)
 	r.in.Reset(r.decoder)
 	for count := 0; err == nil; count++ {

@@ -41,7 +41,7 @@ func (b *bucket) manifest(ctx context.Context, m *route.Map) (newest kv.Manifest
 		}
 		names, malformed := mgmt.CollectionNames(its.Text)
 		if malformed != nil {
-			return kv.Manifest{}, permanent{malformed}
+			return kv.Manifest{}, permanentError{malformed}
 		}
 		for id, name := range names {
 			if seen[id] = cmp.Or(seen[id], name); seen[id] != name {
@@ -84,7 +84,7 @@ type destination struct {
 func (r *restoration) prepareCollections(ctx context.Context) (created []string, err error) {
 	var exceeded map[uint32]int64
 	if r.maxTTL == 0 { // otherwise a collection without its limit would get the bucket's, which may be lower
-		if exceeded, err = r.source.exceeded(ctx); err != nil {
+		if exceeded, err = r.source.exceededLimits(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -171,7 +171,7 @@ func (r *restoration) setManifest(ctx context.Context, m *route.Map, text []byte
 func (r *restoration) match(manifest []byte) (missing []uint32, err error) {
 	names, err := mgmt.CollectionNames(manifest)
 	if err != nil {
-		return nil, permanent{err}
+		return nil, permanentError{err}
 	}
 	ids := map[string]uint32{}
 	limits, _ := mgmt.MaxTTLs(manifest) // it has just been parsed
@@ -218,7 +218,7 @@ func (r *restoration) checkCollections(ctx context.Context) error {
 		names, _ := mgmt.CollectionNames(newest.Text) // manifest has parsed it
 		for _, old := range slices.Sorted(maps.Keys(r.collections)) {
 			if to := r.collections[old]; to.refused == nil && !to.planned && names[to.id] != to.name {
-				return 1, permanent{fmt.Errorf("the collection %s was dropped during the restore; repeat the restore", to.name)}
+				return 1, permanentError{fmt.Errorf("the collection %s was dropped during the restore; repeat the restore", to.name)}
 			}
 		}
 		return 0, nil

@@ -84,7 +84,7 @@ func Create(ctx context.Context, from Access, folder string, when Schedule, prog
 	}
 	entries, err := scan(folder)
 	var old []entry
-	old, made.Foreign = obsolete(entries, c.index.UUID, when.Keep, func(e entry) bool { return e.number == c.number || verify(ctx, chain{e}, progress) == nil })
+	old, made.Foreign = obsoleteBackups(entries, c.index.UUID, when.Keep, func(e entry) bool { return e.number == c.number || verify(ctx, chain{e}, progress) == nil })
 	if len(old) > 0 {
 		var histories map[uint16][]mcbp.FailoverEntry
 		if histories, err = b.histories(ctx, c.suspects); err != nil {
@@ -148,27 +148,27 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 			return fmt.Errorf("%s has backups of the bucket %q; use one folder for each bucket", folder, e.index.Bucket)
 		}
 	}
-	s := situation{bucket: c.bucket.identity, now: now, full: when.Full, fullAfter: when.FullAfter}
+	pi := planInputs{bucket: c.bucket.identity, now: now, full: when.Full, fullAfter: when.FullAfter}
 	c.number = 1
 	interrupted := false
 	if n := len(entries); n > 0 {
 		last := entries[n-1]
-		if c.number, interrupted = last.number+1, last.unfinished(); interrupted {
-			c.number, s.unfinished, entries = last.number, last.index, entries[:n-1]
+		if c.number, interrupted = last.number+1, last.isUnfinished(); interrupted {
+			c.number, pi.unfinished, entries = last.number, last.index, entries[:n-1]
 		}
 	}
-	if n := len(entries); n > 0 && entries[n-1].number == c.number-1 && !entries[n-1].unfinished() {
-		if s.base, err = chainOf(entries); err == nil {
-			err = verify(ctx, s.base, progress)
+	if n := len(entries); n > 0 && entries[n-1].number == c.number-1 && !entries[n-1].isUnfinished() {
+		if pi.base, err = chainOf(entries); err == nil {
+			err = verify(ctx, pi.base, progress)
 		}
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		if err != nil {
-			s.base, made.Damage = nil, err.Error()
+			pi.base, made.Damage = nil, err.Error()
 		}
 	}
-	if s.base != nil || s.unfinished != nil {
+	if pi.base != nil || pi.unfinished != nil {
 		cache, err := c.bucket.readCache(ctx, func(uint16) bool { return true })
 		if err != nil {
 			return err
@@ -176,19 +176,19 @@ func (c *creation) begin(ctx context.Context, folder string, when Schedule, now 
 		// A cache may purge tombstones within seconds. A copy that is built afterwards doesn't know
 		// that, and would stream an increment without those deletions.
 		if cache != nil {
-			s.base, s.unfinished = nil, nil
+			pi.base, pi.unfinished = nil, nil
 		}
 	}
-	x := s.plan()
+	x := pi.plan()
 	c.dir, c.index, made.Resumed = dirOf(folder, c.number), &x, x.ID != ""
 	for _, e := range entries {
-		if e.complete() && e.index.identity() == s.bucket {
+		if e.complete() && e.index.identity() == pi.bucket {
 			x.Emptied = e.index.Emptied
 		}
 	}
 	for vb, v := range x.VBuckets {
 		for part, f := range v.Files {
-			if checkContent(located{f, pathOf(c.dir, vb, part)}) != nil {
+			if checkContent(locatedFile{f, pathOf(c.dir, vb, part)}) != nil {
 				x.VBuckets[vb] = fromScratch()
 			}
 		}
@@ -239,12 +239,12 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 	c.mu.Lock()
 	v := c.index.VBuckets[vb]
 	c.mu.Unlock()
-	pace := func(bytes int) error { return c.bucket.pace(ctx, bytes) }
+	throttle := func(bytes int) error { return c.bucket.throttle(ctx, bytes) }
 	received := 0
 	read := func() error {
-		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), pace)
+		end, f, err := w.save(pathOf(c.dir, int(vb), len(v.Files)), v.position, p.reader.Stream(v.request(vb)), throttle)
 		if received = f.Changes; err == nil {
-			v = v.extended(end, f)
+			v = v.withFile(end, f)
 		}
 		return err
 	}
@@ -265,7 +265,7 @@ func (c *creation) stream(ctx context.Context, p *producer, w *changeWriter, vb 
 			p.close()
 		}
 		if errors.Is(err, vbstream.ErrStalled) {
-			err = permanent{fmt.Errorf("%s: %w", addr, err)}
+			err = permanentError{fmt.Errorf("%s: %w", addr, err)}
 		}
 		return 1 - received, err // getting further than before is progress
 	})

@@ -24,22 +24,22 @@ func TestTheNextBackupIsPlannedFromItsBase(t *testing.T) {
 	base := chain{{index: backup("a", "", 5*time.Hour)}, {index: backup("b", "a", time.Hour)}}
 	same := identity{"u", 1}
 	for name, c := range map[string]struct {
-		situation
+		planInputs
 		want string
 	}{
-		"the first":                       {situation{bucket: same}, "full"},
-		"a later one":                     {situation{bucket: same, base: base}, "after b"},
-		"full on request":                 {situation{bucket: same, base: base, full: true}, "full"},
-		"the full one is recent":          {situation{bucket: same, base: base, fullAfter: 6 * time.Hour}, "after b"},
-		"the full one is old":             {situation{bucket: same, base: base, fullAfter: 5 * time.Hour}, "full"},
-		"the full one is in the future":   {situation{bucket: same, base: chain{{index: backup("a", "", -time.Hour)}}, fullAfter: 5 * time.Hour}, "full"},
-		"another bucket of the same name": {situation{bucket: identity{"v", 1}, base: base, unfinished: backup("c", "", 0)}, "full"},
-		"another number of vbuckets":      {situation{bucket: identity{"u", 2}, base: base}, "full"},
-		"an interrupted increment":        {situation{bucket: same, base: base, unfinished: backup("c", "b", 0)}, "continue c"},
-		"an interrupted full one":         {situation{bucket: same, base: base, unfinished: backup("c", "", 0)}, "continue c"},
-		"an increment is not full":        {situation{bucket: same, base: base, unfinished: backup("c", "b", 0), full: true}, "full"},
-		"its base is damaged":             {situation{bucket: same, unfinished: backup("c", "b", 0)}, "full"},
-		"its base is another":             {situation{bucket: same, base: base, unfinished: backup("c", "x", 0)}, "after b"},
+		"the first":                       {planInputs{bucket: same}, "full"},
+		"a later one":                     {planInputs{bucket: same, base: base}, "after b"},
+		"full on request":                 {planInputs{bucket: same, base: base, full: true}, "full"},
+		"the full one is recent":          {planInputs{bucket: same, base: base, fullAfter: 6 * time.Hour}, "after b"},
+		"the full one is old":             {planInputs{bucket: same, base: base, fullAfter: 5 * time.Hour}, "full"},
+		"the full one is in the future":   {planInputs{bucket: same, base: chain{{index: backup("a", "", -time.Hour)}}, fullAfter: 5 * time.Hour}, "full"},
+		"another bucket of the same name": {planInputs{bucket: identity{"v", 1}, base: base, unfinished: backup("c", "", 0)}, "full"},
+		"another number of vbuckets":      {planInputs{bucket: identity{"u", 2}, base: base}, "full"},
+		"an interrupted increment":        {planInputs{bucket: same, base: base, unfinished: backup("c", "b", 0)}, "continue c"},
+		"an interrupted full one":         {planInputs{bucket: same, base: base, unfinished: backup("c", "", 0)}, "continue c"},
+		"an increment is not full":        {planInputs{bucket: same, base: base, unfinished: backup("c", "b", 0), full: true}, "full"},
+		"its base is damaged":             {planInputs{bucket: same, unfinished: backup("c", "b", 0)}, "full"},
+		"its base is another":             {planInputs{bucket: same, base: base, unfinished: backup("c", "x", 0)}, "after b"},
 	} {
 		c.now = now
 		x, got, first := c.plan(), "full", fromScratch()
@@ -132,8 +132,8 @@ func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	w := &write{change: change{key: []byte("\x00k"), rev: 3, cas: 100}, step: opAddWithMeta}
 	answer := func(status mcbp.Status, deleted uint32, cas uint64) outcome {
 		extras := binary.BigEndian.AppendUint64(append(binary.BigEndian.AppendUint32(nil, deleted), make([]byte, 8)...), 8)
-		result, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame(), Policy{})
-		require.NotErrorAs(t, err, new(permanent))
+		result, err := w.handleAnswer((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: status, Extras: extras, CAS: cas}).Frame(), Policy{})
+		require.NotErrorAs(t, err, new(permanentError))
 		return result
 	}
 	assert.Len(t, w.request().Extras, 24, "no option skips conflict resolution")
@@ -148,8 +148,8 @@ func TestAWriteNeverReplacesADocumentThatAppearsMeanwhile(t *testing.T) {
 	assert.Equal(t, undecided, answer(mcbp.StatusKeyExists, 0, 0))
 	assert.Equal(t, exists, answer(mcbp.StatusSuccess, 0, 556))
 
-	_, err := w.answered((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: mcbp.StatusBucketDiskSpaceTooLow}).Frame(), Policy{})
-	assert.ErrorAs(t, err, new(permanent))
+	_, err := w.handleAnswer((&mcbp.Packet{Magic: mcbp.MagicResponse, Status: mcbp.StatusBucketDiskSpaceTooLow}).Frame(), Policy{})
+	assert.ErrorAs(t, err, new(permanentError))
 }
 
 func TestARestoredWriteIsConfirmedOnlyIfItsHistoryIsPersisted(t *testing.T) {
@@ -161,10 +161,10 @@ func TestARestoredWriteIsConfirmedOnlyIfItsHistoryIsPersisted(t *testing.T) {
 		return (&mcbp.Packet{Magic: mcbp.MagicResponse, Value: value}).Frame()
 	}
 	r := &receipt{uuid: 7}
-	assert.ErrorContains(t, r.observed(observation(7, 4, 5), true, false), "4 of 5")
-	assert.NoError(t, r.observed(observation(7, 5, 9), true, false), "later writes don't count")
-	assert.Error(t, r.observed(observation(7, 0, 5), false, false))
-	assert.NoError(t, r.observed(observation(7, 0, 5), false, true), "an ephemeral bucket")
-	assert.ErrorContains(t, r.observed(observation(6, 9, 9), false, false), "not in sync")
-	assert.ErrorIs(t, r.observed(observation(8, 9, 9), true, false), errFailedOver)
+	assert.ErrorContains(t, r.handleObservation(observation(7, 4, 5), true, false), "4 of 5")
+	assert.NoError(t, r.handleObservation(observation(7, 5, 9), true, false), "later writes don't count")
+	assert.Error(t, r.handleObservation(observation(7, 0, 5), false, false))
+	assert.NoError(t, r.handleObservation(observation(7, 0, 5), false, true), "an ephemeral bucket")
+	assert.ErrorContains(t, r.handleObservation(observation(6, 9, 9), false, false), "not in sync")
+	assert.ErrorIs(t, r.handleObservation(observation(8, 9, 9), true, false), errFailedOver)
 }

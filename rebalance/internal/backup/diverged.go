@@ -97,7 +97,7 @@ func saveTails(ctx context.Context, node kv.Endpoint, dir string, x *index, what
 		if err != nil {
 			return fmt.Errorf("vbucket %d: %w", tail.VB, cmp.Or(context.Cause(ctx), err))
 		}
-		x.VBuckets[tail.VB] = vbucket{}.extended(end, f)
+		x.VBuckets[tail.VB] = vbucket{}.withFile(end, f)
 	}
 	x.Finished = time.Now().UTC()
 	return complete(dir, x)

@@ -38,7 +38,7 @@ func (from Source) openBeforeLoss(ctx context.Context, b *bucket, vbs []uint16, 
 			if err != nil {
 				return nil, err
 			}
-			v.files = append(v.files, slices.DeleteFunc(c.files(v.vb), func(f located) bool { return slices.Contains(v.files, f) })...)
+			v.files = append(v.files, slices.DeleteFunc(c.files(v.vb), func(f locatedFile) bool { return slices.Contains(v.files, f) })...)
 			if used[c.newest().number] = true; c.newest().number > s.number {
 				s.entry, s.entries = c.newest(), entries[:at+1]
 			}
@@ -109,15 +109,15 @@ func (s *source) search(ctx context.Context, within func(x *index, vb int) bool,
 			continue
 		}
 		earlier.selectCollections()
-		has := func(files ...located) bool {
+		has := func(files ...locatedFile) bool {
 			return errors.Is(reader.finalVersions(files, func(c change) error {
-				if !c.deleted && earlier.skips(c) == undecided && wanted(c) {
+				if !c.deleted && earlier.skipReason(c) == undecided && wanted(c) {
 					return errFound
 				}
 				return context.Cause(ctx)
 			}), errFound)
 		}
-		mayHave := func(f located) bool {
+		mayHave := func(f locatedFile) bool {
 			if _, read := promising[reading{f.path, manifest}]; !read && ctx.Err() == nil {
 				promising[reading{f.path, manifest}] = has(f)
 			}

@@ -16,8 +16,8 @@ import (
 // A collection's maxTTL limits the expiry of every write, also of a restored document, and replicas apply it again. Documents that are older than
 // the limit can exceed it. So their collection only gets its limit once all copies have them.
 
-// exceeded returns those of the backup's limits that a selected change exceeds, by the id of the collection.
-func (s *source) exceeded(ctx context.Context) (map[uint32]int64, error) {
+// exceededLimits returns those of the backup's limits that a selected change exceeds, by the id of the collection.
+func (s *source) exceededLimits(ctx context.Context) (map[uint32]int64, error) {
 	open, found, now := maps.Clone(s.limits), map[uint32]int64{}, time.Now()
 	maps.DeleteFunc(open, func(id uint32, limit int64) bool { return s.selected[id] == "" || limit == 0 })
 	var reader changeReader
@@ -30,7 +30,7 @@ func (s *source) exceeded(ctx context.Context) (map[uint32]int64, error) {
 			if err != nil {
 				return err
 			}
-			if c.exceeds(open[c.collection], now) && s.skips(c) == undecided {
+			if c.exceeds(open[c.collection], now) && s.skipReason(c) == undecided {
 				found[c.collection] = open[c.collection]
 				delete(open, c.collection)
 			}
@@ -64,7 +64,7 @@ func (r *restoration) postponeLimits(ctx context.Context, exceeded map[uint32]in
 		return err
 	}
 	for _, to := range r.collections {
-		if _, is := lifted[to.id]; is && to.limit != 0 {
+		if _, ok := lifted[to.id]; ok && to.limit != 0 {
 			to.limit, to.postponed = 0, to.limit
 		}
 	}
@@ -111,11 +111,11 @@ func (r *restoration) setLimits(ctx context.Context, limits map[uint32]int64) er
 			return 1, silent
 		}
 		if refused[newest.UID] { // the manifest is unchanged, so the refusal was not due to a concurrent change
-			return 1, permanent{errFixedLimits}
+			return 1, permanentError{errFixedLimits}
 		}
 		text, err := mgmt.WithMaxTTLs(newest.Text, limits, true)
 		if err != nil {
-			return 1, permanent{err}
+			return 1, permanentError{err}
 		}
 		err = r.setManifest(ctx, m, text)
 		refused[newest.UID] = errors.Is(err, mcbp.StatusManifestAhead)

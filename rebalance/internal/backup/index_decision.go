@@ -101,8 +101,8 @@ func (p *position) advance(f mcbp.Frame) (isChange bool, err error) {
 	return false, nil
 }
 
-// extended returns the vbucket's entry after a stream up to end was written to f.
-func (v vbucket) extended(end position, f file) vbucket {
+// withFile returns the vbucket's entry after a stream up to end was written to f.
+func (v vbucket) withFile(end position, f file) vbucket {
 	v.position = end
 	if f.Changes > 0 {
 		v.Files = append(slices.Clip(v.Files), f)
@@ -125,7 +125,7 @@ type entry struct {
 
 func (e entry) complete() bool { return e.index != nil && !e.index.Finished.IsZero() }
 
-func (e entry) unfinished() bool { return e.err == nil && !e.complete() }
+func (e entry) isUnfinished() bool { return e.err == nil && !e.complete() }
 
 func dirOf(folder string, number int) string {
 	return filepath.Join(folder, fmt.Sprintf("%06d", number))
@@ -149,7 +149,7 @@ func chainOf(entries []entry) (chain, error) {
 			return entries[at:], nil
 		}
 		parent := dirOf(filepath.Dir(e.dir), e.number-1)
-		if at == 0 || entries[at-1].number != e.number-1 || entries[at-1].unfinished() {
+		if at == 0 || entries[at-1].number != e.number-1 || entries[at-1].isUnfinished() {
 			return nil, &damageError{parent, fmt.Sprintf("is missing, and backup %d builds on it", e.number)}
 		}
 		if x := entries[at-1].index; x != nil && (x.ID != e.index.Parent || x.identity() != e.index.identity()) {
@@ -160,35 +160,35 @@ func chainOf(entries []entry) (chain, error) {
 
 func (c chain) newest() entry { return c[len(c)-1] }
 
-// located is a file and its path.
-type located struct {
+// locatedFile is a file and its path.
+type locatedFile struct {
 	file
 	path string
 }
 
 // files returns the files that make up a vbucket, the oldest first.
-func (c chain) files(vb int) (files []located) {
+func (c chain) files(vb int) (files []locatedFile) {
 	for _, e := range c {
 		v := e.index.VBuckets[vb]
 		if v.Full {
 			files = nil
 		}
 		for part, f := range v.Files {
-			files = append(files, located{f, pathOf(e.dir, vb, part)})
+			files = append(files, locatedFile{f, pathOf(e.dir, vb, part)})
 		}
 	}
 	return files
 }
 
-func (c chain) allFiles() (files []located) {
+func (c chain) allFiles() (files []locatedFile) {
 	for vb := range c.newest().index.VBuckets {
 		files = append(files, c.files(vb)...)
 	}
 	return files
 }
 
-// situation has the inputs for planning the next backup.
-type situation struct {
+// planInputs has the inputs for planning the next backup.
+type planInputs struct {
 	bucket identity
 	now    time.Time
 	// base is the newest complete backup; nil if there is none, or if it is damaged.
@@ -201,18 +201,18 @@ type situation struct {
 
 // plan returns the index that the next backup begins with. If it has an ID, it is the unfinished backup. That one keeps its files, but every
 // vbucket is streamed again from where it got to, so that the backup has all writes up to now.
-func (s situation) plan() index {
-	incremental := s.base != nil && !s.full && s.base.newest().index.identity() == s.bucket
-	if incremental && s.fullAfter > 0 {
-		age := s.now.Sub(s.base[0].index.Started)
-		incremental = age >= 0 && age < s.fullAfter // a date in the future says nothing about the age
+func (pi planInputs) plan() index {
+	incremental := pi.base != nil && !pi.full && pi.base.newest().index.identity() == pi.bucket
+	if incremental && pi.fullAfter > 0 {
+		age := pi.now.Sub(pi.base[0].index.Started)
+		incremental = age >= 0 && age < pi.fullAfter // a date in the future says nothing about the age
 	}
-	if u := s.unfinished; u != nil && u.identity() == s.bucket && (u.Parent == "" || incremental && u.Parent == s.base.newest().index.ID) {
+	if u := pi.unfinished; u != nil && u.identity() == pi.bucket && (u.Parent == "" || incremental && u.Parent == pi.base.newest().index.ID) {
 		return *u
 	}
-	x := index{UUID: s.bucket.uuid, VBuckets: slices.Repeat([]vbucket{fromScratch()}, s.bucket.vbuckets)}
+	x := index{UUID: pi.bucket.uuid, VBuckets: slices.Repeat([]vbucket{fromScratch()}, pi.bucket.vbuckets)}
 	if incremental {
-		parent := s.base.newest().index
+		parent := pi.base.newest().index
 		x.Parent = parent.ID
 		for vb, v := range parent.VBuckets {
 			x.VBuckets[vb] = vbucket{position: v.position}
@@ -221,9 +221,9 @@ func (s situation) plan() index {
 	return x
 }
 
-// obsolete returns the backups of a bucket that are older than keep intact full ones. The newest comes first, so that an interrupted deletion leaves no
+// obsoleteBackups returns the backups of a bucket that are older than keep intact full ones. The newest comes first, so that an interrupted deletion leaves no
 // increment without its base. foreign are the backups that are not known to be of that bucket, and must stay. intact is only called if its result matters.
-func obsolete(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
+func obsoleteBackups(entries []entry, uuid string, keep int, intact func(entry) bool) (old []entry, foreign []int) {
 	var fulls []int // positions in own, the newest first
 	var own []entry
 	for _, e := range slices.Backward(entries) {

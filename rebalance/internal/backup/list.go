@@ -41,7 +41,7 @@ const (
 
 func summaryOf(e entry) Summary {
 	s, x := Summary{Number: e.number, State: Complete}, e.index
-	if e.unfinished() {
+	if e.isUnfinished() {
 		s.State = Unfinished
 	}
 	switch {
@@ -69,8 +69,8 @@ func summaryOf(e entry) Summary {
 
 // verify compares the files of a chain with their checksums, and returns the first problem.
 func verify(ctx context.Context, c chain, progress Progress) error {
-	job := func(_ context.Context, f located) error { return checkContent(f) }
-	return inParallel(ctx, progress, "checking files", c.allFiles(), func() func(context.Context, located) error { return job })
+	job := func(_ context.Context, f locatedFile) error { return checkContent(f) }
+	return inParallel(ctx, progress, "checking files", c.allFiles(), func() func(context.Context, locatedFile) error { return job })
 }
 
 // List describes the backups in a folder, the oldest first. It notices files that are missing or have the wrong size, but doesn't read them.
@@ -83,12 +83,12 @@ func Check(ctx context.Context, folder string, progress Progress) ([]Summary, er
 	return list(ctx, folder, checkContent, progress)
 }
 
-func list(ctx context.Context, folder string, check func(located) error, progress Progress) ([]Summary, error) {
+func list(ctx context.Context, folder string, check func(locatedFile) error, progress Progress) ([]Summary, error) {
 	entries, err := scanSome(folder)
 	if err != nil {
 		return nil, err
 	}
-	var files []located
+	var files []locatedFile
 	for _, e := range entries {
 		if e.complete() {
 			files = append(files, chain{e}.allFiles()...)
@@ -101,7 +101,7 @@ func list(ctx context.Context, folder string, check func(located) error, progres
 	summaries := make([]Summary, len(entries))
 	for at, e := range entries {
 		s := summaryOf(e)
-		if !e.unfinished() {
+		if !e.isUnfinished() {
 			c, err := chainOf(entries[:at+1])
 			if err != nil {
 				s.Problems = []string{err.Error()}
@@ -137,10 +137,10 @@ func scanSome(folder string) ([]entry, error) {
 }
 
 // checkAll returns the errors in files, by path.
-func checkAll(ctx context.Context, files []located, check func(located) error, progress Progress) (map[string]error, error) {
+func checkAll(ctx context.Context, files []locatedFile, check func(locatedFile) error, progress Progress) (map[string]error, error) {
 	var mu sync.Mutex
 	verdicts := map[string]error{}
-	job := func(_ context.Context, f located) error {
+	job := func(_ context.Context, f locatedFile) error {
 		if err := check(f); err != nil {
 			mu.Lock()
 			defer mu.Unlock()
@@ -148,6 +148,6 @@ func checkAll(ctx context.Context, files []located, check func(located) error, p
 		}
 		return nil
 	}
-	err := inParallel(ctx, progress, "checking files", files, func() func(context.Context, located) error { return job })
+	err := inParallel(ctx, progress, "checking files", files, func() func(context.Context, locatedFile) error { return job })
 	return verdicts, err
 }

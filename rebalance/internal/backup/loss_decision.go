@@ -6,7 +6,7 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry with the old one. Backups go on meanwhile, so
+// A vbucket that has lost all copies is recreated empty, with a failover log that shares no entry with the old one. Backups continue meanwhile, so
 // the newest may have none of the lost documents. The failover log tells the two kinds of backups apart without any clock.
 
 // beforeLoss returns the positions of the backups that have the documents that a vbucket has lost, the oldest first. history is the vbucket's
@@ -20,14 +20,14 @@ func beforeLoss(entries []entry, bucket identity, vb uint16, history []mcbp.Fail
 		if needed == nil && slices.ContainsFunc(history, func(f mcbp.FailoverEntry) bool { return f.UUID == e.index.VBuckets[vb].UUID }) {
 			continue
 		}
-		if needed = slices.Insert(needed, 0, at); !e.index.emptied(vb) {
+		if needed = slices.Insert(needed, 0, at); !e.index.isEmptied(vb) {
 			break
 		}
 	}
 	return needed
 }
 
-func (x *index) emptied(vb uint16) bool {
+func (x *index) isEmptied(vb uint16) bool {
 	_, found := slices.BinarySearch(x.Emptied, vb)
 	return found
 }

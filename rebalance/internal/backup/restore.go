@@ -127,7 +127,7 @@ func Restore(ctx context.Context, from Source, to Access, policy Policy, progres
 	if key := r.tooBig.Load(); key != nil && err == nil {
 		err = fmt.Errorf("documents are too big for the bucket, such as %q", *key)
 	}
-	return done, errors.Join(err, s.skipped())
+	return done, errors.Join(err, s.skippedError())
 }
 
 // tally counts keys by outcome.
@@ -178,10 +178,10 @@ type restoration struct {
 }
 
 // restore writes one vbucket of the backup, whose keys may belong to any vbuckets of the bucket.
-func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes writeConnections, files []located) error {
+func (r *restoration) restore(ctx context.Context, reader *changeReader, nodes writeConnections, files []locatedFile) error {
 	batch, size, now := make([]*write, 0, batchWrites), 0, time.Now()
 	flush := func() error {
-		err := r.bucket.pace(ctx, size)
+		err := r.bucket.throttle(ctx, size)
 		if err == nil {
 			err = r.send(ctx, nodes, batch)
 		}
@@ -222,7 +222,7 @@ func (r *restoration) firstStep(c change, vb uint16, now time.Time) (mcbp.Opcode
 	if !r.wants(vb) {
 		skipped = unselected
 	}
-	if skipped = cmp.Or(r.source.skips(c), skipped); skipped != undecided {
+	if skipped = cmp.Or(r.source.skipReason(c), skipped); skipped != undecided {
 		return 0, skipped
 	}
 	switch to, ifAbsent := r.collections[c.collection], r.policy.outcomeOf(c, false); {
@@ -255,14 +255,14 @@ func (r *restoration) send(ctx context.Context, nodes writeConnections, open []*
 			for at, w := range sent {
 				result, err := undecided, silent
 				if answers[at] != nil {
-					result, err = w.answered(answers[at], r.policy)
+					result, err = w.handleAnswer(answers[at], r.policy)
 				} else if step != mcbp.OpGetMeta && w.unanswered != opSetWithMeta {
 					w.unanswered = step
 				}
 				if result == undecided {
 					open = append(open, w)
 				}
-				if err = r.note(w, result, err); errors.As(err, new(permanent)) {
+				if err = r.note(w, result, err); errors.As(err, new(permanentError)) {
 					return len(open), err
 				}
 				reason = cmp.Or(err, reason)
@@ -350,9 +350,9 @@ func (r *restoration) observe(ctx context.Context, m *route.Map, open []*receipt
 		for at, v := range asked {
 			err := silent
 			if answers[at] != nil {
-				err = v.observed(answers[at], position == 0, r.diskless)
+				err = v.handleObservation(answers[at], position == 0, r.diskless)
 			}
-			if errors.As(err, new(permanent)) {
+			if errors.As(err, new(permanentError)) {
 				return open, err
 			}
 			behind[v], reason = err != nil, cmp.Or(err, reason)

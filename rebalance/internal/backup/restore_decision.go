@@ -180,12 +180,12 @@ func (w *write) request() mcbp.Packet {
 	return p
 }
 
-// answered handles the answer to the write's request. If the outcome is still undecided, another request is needed, and the error says why.
-func (w *write) answered(f mcbp.Frame, p Policy) (outcome, error) {
+// handleAnswer handles the answer to the write's request. If the outcome is still undecided, another request is needed, and the error says why.
+func (w *write) handleAnswer(f mcbp.Frame, p Policy) (outcome, error) {
 	status := f.Status()
 	switch {
 	case status == mcbp.StatusSuccess && w.step == mcbp.OpGetMeta:
-		return w.found(f, p)
+		return w.handleExisting(f, p)
 	case status == mcbp.StatusSuccess:
 		return p.outcomeOf(w.change, w.present || w.step == mcbp.OpDelete), nil
 	case status == mcbp.StatusTooBig:
@@ -200,16 +200,16 @@ func (w *write) answered(f mcbp.Frame, p Policy) (outcome, error) {
 	case status == mcbp.StatusKeyExists && (w.step == opAddWithMeta || w.step == opDelWithMeta):
 		w.step = mcbp.OpGetMeta
 	case !isRetryable(status):
-		return undecided, permanent{fmt.Errorf("%v refused: %w", w.step, status)}
+		return undecided, permanentError{fmt.Errorf("%v refused: %w", w.step, status)}
 	}
 	return undecided, status
 }
 
-// found handles the metadata of the version that is in the bucket.
-func (w *write) found(f mcbp.Frame, p Policy) (outcome, error) {
+// handleExisting handles the metadata of the version that is in the bucket.
+func (w *write) handleExisting(f mcbp.Frame, p Policy) (outcome, error) {
 	x := f.Extras()
 	if len(x) < 20 {
-		return undecided, permanent{fmt.Errorf("malformed answer: %v", f)}
+		return undecided, permanentError{fmt.Errorf("malformed answer: %v", f)}
 	}
 	present, rev := binary.BigEndian.Uint32(x) == 0, binary.BigEndian.Uint64(x[12:])
 	switch result := p.outcomeOf(w.change, present); {
@@ -234,10 +234,10 @@ func isRetryable(status mcbp.Status) bool {
 	return status.Temporary()
 }
 
-// permanent is an error that a retry would not change.
-type permanent struct{ error }
+// permanentError is an error that a retry would not change.
+type permanentError struct{ error }
 
-func (p permanent) Unwrap() error { return p.error }
+func (p permanentError) Unwrap() error { return p.error }
 
 // receipt tracks whether all copies of a vbucket have stored the documents that a restore wrote or found there. Existing documents count too, because an
 // earlier restore may have written them just before it was killed.
@@ -256,9 +256,9 @@ func (r *receipt) request() mcbp.Packet {
 	return mcbp.Packet{Opcode: mcbp.OpObserveSeqno, VBucket: r.vb, Value: binary.BigEndian.AppendUint64(nil, r.uuid)}
 }
 
-// observed handles a copy's answer; the active's must come first. It returns nil if that copy has everything on its disk, or in memory if the bucket has
+// handleObservation handles a copy's answer; the active's must come first. It returns nil if that copy has everything on its disk, or in memory if the bucket has
 // no disk.
-func (r *receipt) observed(f mcbp.Frame, active, diskless bool) error {
+func (r *receipt) handleObservation(f mcbp.Frame, active, diskless bool) error {
 	const uuidAt, persistedAt, highAt, length = 3, 11, 19, 27
 	v, status := f.Value(), f.Status()
 	sameHistory := status == mcbp.StatusSuccess && len(v) >= length && binary.BigEndian.Uint64(v[uuidAt:]) == r.uuid
@@ -266,7 +266,7 @@ func (r *receipt) observed(f mcbp.Frame, active, diskless bool) error {
 	case status != mcbp.StatusSuccess && status != mcbp.StatusKeyNotFound: // which means that the copy doesn't know the UUID
 		return fmt.Errorf("vbucket %d: %w", r.vb, status)
 	case !sameHistory && active:
-		return permanent{fmt.Errorf("vbucket %d %w", r.vb, errFailedOver)}
+		return permanentError{fmt.Errorf("vbucket %d %w", r.vb, errFailedOver)}
 	case !sameHistory, !active && !r.known:
 		return fmt.Errorf("a replica of vbucket %d is not in sync with its active", r.vb)
 	}

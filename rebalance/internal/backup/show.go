@@ -53,7 +53,7 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 	var reader changeReader
 	for _, v := range s.vbuckets {
 		err := reader.finalVersions(v.files, func(c change) error {
-			if why := s.skips(c); ctx.Err() != nil || why != undecided {
+			if why := s.skipReason(c); ctx.Err() != nil || why != undecided {
 				skipped[why]++
 				return context.Cause(ctx)
 			}
@@ -76,7 +76,7 @@ func Show(ctx context.Context, from Source, w io.Writer) error {
 	if skipped[dropped] > 0 {
 		s.warnf("skipped %d whose collection was dropped before the backup", skipped[dropped])
 	}
-	return cmp.Or(err, s.skipped(), s.missingKeys())
+	return cmp.Or(err, s.skippedError(), s.missingKeys())
 }
 
 // maxInflated is more than the largest value with its attributes.

@@ -56,7 +56,7 @@ type source struct {
 
 type sourceVBucket struct {
 	vb    int
-	files []located
+	files []locatedFile
 }
 
 // maxNamed is how many damaged files or missing keys an error names.
@@ -102,7 +102,7 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 	if err := s.readManifest(); err != nil {
 		return err
 	}
-	var files []located
+	var files []locatedFile
 	s.empty = map[int]bool{}
 	for _, v := range all {
 		files, s.empty[v.vb] = append(files, v.files...), len(v.files) == 0
@@ -112,7 +112,7 @@ func (s *source) check(ctx context.Context, all []sourceVBucket, progress Progre
 		return err
 	}
 	s.vbuckets = slices.DeleteFunc(all, func(v sourceVBucket) bool {
-		return len(v.files) == 0 || slices.ContainsFunc(v.files, func(f located) bool { return verdicts[f.path] != nil })
+		return len(v.files) == 0 || slices.ContainsFunc(v.files, func(f locatedFile) bool { return verdicts[f.path] != nil })
 	})
 	for at, path := range slices.Sorted(maps.Keys(verdicts)) {
 		if at == maxNamed {
@@ -176,10 +176,10 @@ func (s *source) upToChosen() ([]entry, error) {
 	}
 	for at, e := range slices.Backward(entries) {
 		switch {
-		case e.number == s.Backup && e.unfinished():
+		case e.number == s.Backup && e.isUnfinished():
 			return nil, fmt.Errorf("backup %d is unfinished", e.number)
-		case e.number == s.Backup, s.Backup == 0 && !e.unfinished():
-			if last := entries[len(entries)-1]; s.Backup == 0 && last.unfinished() {
+		case e.number == s.Backup, s.Backup == 0 && !e.isUnfinished():
+			if last := entries[len(entries)-1]; s.Backup == 0 && last.isUnfinished() {
 				s.warnf("backup %d is unfinished, so backup %d is used", last.number, e.number)
 			}
 			return entries[:at+1], nil
@@ -191,8 +191,8 @@ func (s *source) upToChosen() ([]entry, error) {
 	return nil, fmt.Errorf("%s has no backup %d", s.Folder, s.Backup)
 }
 
-// skips says why a change is left out, or returns undecided.
-func (s *source) skips(c change) outcome {
+// skipReason says why a change is left out, or returns undecided.
+func (s *source) skipReason(c change) outcome {
 	hasPrefix := func(prefix string) bool { return bytes.HasPrefix(c.key, []byte(prefix)) }
 	switch {
 	case s.names[c.collection] == "":
@@ -225,8 +225,8 @@ func (s *source) missingKeys() error {
 		s.number, count, len(s.Keys), strings.Join(slices.Sorted(maps.Values(s.selected)), ", "), strings.Join(missing, ", "))
 }
 
-// skipped is the error for the vbuckets that were left out, if any were.
-func (s *source) skipped() error {
+// skippedError is the error for the vbuckets that were left out, if any were.
+func (s *source) skippedError() error {
 	if s.damage == nil {
 		return s.lacking
 	}

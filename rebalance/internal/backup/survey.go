@@ -106,7 +106,7 @@ func Measure(ctx context.Context, from Source, maxTTL time.Duration, progress Pr
 		reader := new(changeReader)
 		return func(ctx context.Context, v sourceVBucket) error {
 			return reader.finalVersions(v.files, func(c change) error {
-				result := s.skips(c)
+				result := s.skipReason(c)
 				if result == undecided {
 					_, result = Policy{}.firstStep(c, now)
 				}

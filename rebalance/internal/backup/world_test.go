@@ -35,7 +35,7 @@ type world struct {
 	clients map[string]*kvclient.Client
 	faults  *fault.Script
 	folder  string
-	dice    *rand.Rand
+	rng     *rand.Rand
 	// model has the documents of orders, and "" for the keys that were deleted.
 	model map[string]string
 }
@@ -52,7 +52,7 @@ func inWorldOf(t *testing.T, version kvnode.Version, test func(w *world)) {
 		t.Cleanup(func() { actortest.Elapse(time.Second) }) // a closed connection may still have data in transit
 		w := &world{
 			T: t, network: memnet.New(seeds.First(), time.Millisecond), nodes: map[string]*kvnode.Node{}, clients: map[string]*kvclient.Client{},
-			folder: filepath.Join(t.TempDir(), "backups", "orders"), dice: seeds.Rand(), model: map[string]string{},
+			folder: filepath.Join(t.TempDir(), "backups", "orders"), rng: seeds.Rand(), model: map[string]string{},
 			faults: fault.NewScript(1),
 		}
 		config := rebalance.Config{Dial: w.network.Dialer("manager"), Management: rebalance.Management{Disabled: true}}
@@ -89,7 +89,7 @@ func keyOf(i int) string { return fmt.Sprint("k", i) }
 // put writes the keys from and up to, but not including, to. The values are about size bytes long.
 func (w *world) put(from, to, size int) {
 	for i := from; i < to; i++ {
-		value := bytes.Repeat(fmt.Appendf(nil, "%08x", w.dice.Uint32()), size/8)
+		value := bytes.Repeat(fmt.Appendf(nil, "%08x", w.rng.Uint32()), size/8)
 		_, err := w.clients["orders"].Set(w.Context(), keyOf(i), kv.Item{Value: value})
 		require.NoError(w, err)
 		w.model[keyOf(i)] = string(value)

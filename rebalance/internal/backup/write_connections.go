@@ -17,28 +17,28 @@ import (
 // more than a few seconds, and a batch may take minutes on a slow network.
 type writeConnections map[string]*kv.Client
 
-func (l writeConnections) close() {
-	for _, node := range l {
+func (c writeConnections) close() {
+	for _, node := range c {
 		_ = node.Close() // never fails
 	}
 }
 
 // send sends requests of one command to their actives. An answer is nil if the request may or may not have been executed; err says why.
-func (l writeConnections) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) ([]mcbp.Frame, error) {
+func (c writeConnections) send(ctx context.Context, b *bucket, m *route.Map, requests []mcbp.Packet) ([]mcbp.Frame, error) {
 	return m.Scatter(0, requests, func(addr string, batch []mcbp.Packet) ([]mcbp.Frame, error) {
-		if err := l.connect(ctx, b, m, addr); err != nil {
+		if err := c.connect(ctx, b, m, addr); err != nil {
 			return nil, err
 		}
-		answers, err := b.awaitAnswers(ctx, addr, l[addr], batch)
+		answers, err := b.awaitAnswers(ctx, addr, c[addr], batch)
 		if err != nil {
-			_ = l[addr].Close() // never fails
+			_ = c[addr].Close() // never fails
 		}
 		return answers, err
 	})
 }
 
-func (l writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, addr string) error {
-	if l[addr] != nil && l[addr].Err() == nil {
+func (c writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, addr string) error {
+	if c[addr] != nil && c[addr].Err() == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, b.stallLimit())
@@ -59,7 +59,7 @@ func (l writeConnections) connect(ctx context.Context, b *bucket, m *route.Map, 
 		}
 		return err
 	})
-	if l[addr] = node; err != nil {
+	if c[addr] = node; err != nil {
 		_ = node.Close() // never fails
 	}
 	return err

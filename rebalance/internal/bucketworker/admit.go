@@ -10,27 +10,29 @@ import (
 )
 
 // After a restart, an engine's copies are back in the states that they have on disk: one may lack writes, and an outdated one may be active again.
-// So a command must only reach the incarnation of the bucket that its sender has checked. A repair names that load in its commands. Moves
+// So a command must only reach the incarnation of the bucket that its sender has checked. A repair names that incarnation in its commands. Moves
 // only use loads that admit clients, because it takes a repair to admit them.
 
 // connector returns the connection for one command, which doesn't reconnect.
 type connector func(context.Context) (engineconn.KV, error)
 
-// named is the connector for the commands of a repair.
-func (a *worker) named(t workercmd.Token) connector {
-	return func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, a.nodes.main, t.Load) }
+// repairConnector is the connector for the commands of a repair.
+func (w *worker) repairConnector(t workercmd.Token) connector {
+	return func(ctx context.Context) (engineconn.KV, error) {
+		return engineconn.PinIncarnation(ctx, w.nodes.main, t.Load)
+	}
 }
 
-// admitted is the connector for the commands of a move. A move may notice a restart before the
+// moveConnector is the connector for the commands of a move. A move may notice a restart before the
 // rebalancer does, and reports it with the same error.
-func (a *worker) admitted(ctx context.Context) (engineconn.KV, error) {
-	node, _, err := a.nodes.main.Pin(ctx)
+func (w *worker) moveConnector(ctx context.Context) (engineconn.KV, error) {
+	node, _, err := w.nodes.main.Pin(ctx)
 	if err != nil {
 		return nil, err
 	}
 	admits, err := node.Admits(ctx)
 	if err == nil && !admits {
-		err = &cluster.NodeRestartedError{Node: a.node}
+		err = &cluster.NodeRestartedError{Node: w.node}
 	}
 	return node, err
 }
@@ -53,10 +55,10 @@ func (r *firstReading) note(ctx context.Context, node engineconn.KV) error {
 	return err
 }
 
-// admit lets clients in.
-func (a *worker) admit(ctx, fence context.Context, r workercmd.EnableTraffic) error {
-	return sendFenced(ctx, fence, a.named(r.Token), a.Limit(r), func(ctx context.Context, node engineconn.KV) error {
-		if lost := a.first.lost.Load(); r.Load == "" && lost != nil {
+// admit admits clients.
+func (w *worker) admit(ctx, fence context.Context, r workercmd.EnableTraffic) error {
+	return sendFenced(ctx, fence, w.repairConnector(r.Token), w.Limit(r), func(ctx context.Context, node engineconn.KV) error {
+		if lost := w.first.lost.Load(); r.Load == "" && lost != nil {
 			select {
 			case <-*lost:
 				return engineconn.ErrRestarted

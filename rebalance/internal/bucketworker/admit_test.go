@@ -36,7 +36,7 @@ func TestCommandsOnlyReachTheExpectedIncarnation(t *testing.T) {
 		require.Error(t, pinned.EnableTraffic(ctx), "a command must not reconnect")
 
 		active, move := workercmd.CopyState{State: mcbp.VBucketActive}, workercmd.SetState{State: mcbp.VBucketReplica}
-		require.ErrorIs(t, w.worker.setState(ctx, ctx, w.worker.named(before), active), engineconn.ErrRestarted)
+		require.ErrorIs(t, w.worker.setState(ctx, ctx, w.worker.repairConnector(before), active), engineconn.ErrRestarted)
 		require.ErrorIs(t, w.worker.change(ctx, ctx, workercmd.EnableTraffic{Token: before}), engineconn.ErrRestarted)
 		require.ErrorAs(t, w.worker.change(ctx, ctx, move), new(*cluster.NodeRestartedError))
 		_, err = w.worker.read(ctx, workercmd.ReadSeqno{})
@@ -44,7 +44,7 @@ func TestCommandsOnlyReachTheExpectedIncarnation(t *testing.T) {
 		_, err = enginecmd.Admit{Load: before.Load}.Do(ctx, enginecmd.Engine{KV: w.main})
 		require.ErrorIs(t, err, engineconn.ErrRestarted)
 
-		require.NoError(t, w.worker.setState(ctx, ctx, w.worker.named(now), active))
+		require.NoError(t, w.worker.setState(ctx, ctx, w.worker.repairConnector(now), active))
 		require.NoError(t, w.worker.change(ctx, ctx, workercmd.EnableTraffic{Token: now}))
 		require.NoError(t, w.worker.change(ctx, ctx, move))
 	})

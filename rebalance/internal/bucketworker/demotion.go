@@ -21,7 +21,7 @@ import (
 type Demotion struct {
 	// Active are the copies that were active before.
 	Active []uint16
-	// Trying means that some copies may still be active, and the attempts go on.
+	// Trying means that some copies may still be active, and the attempts continue.
 	Trying bool
 }
 
@@ -34,7 +34,7 @@ const (
 )
 
 // Demote sets a node's copies to dead after other nodes have taken over. First it stops the bucket's tree and all streams into the node's
-// engine, because a takeover still under way could make a copy active again. If the node does not answer within wait, Demote keeps trying in
+// engine, because a takeover still in progress could make a copy active again. If the node does not answer within wait, Demote keeps trying in
 // the background until it is called again, the tree is started, or the manager is gone.
 func (p *Pool) Demote(ctx context.Context, bucket, node string, vbs []uint16, wait time.Duration) (Demotion, error) {
 	ended := p.endDemotion(ctx, bucket, node)

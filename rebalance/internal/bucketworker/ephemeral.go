@@ -54,32 +54,32 @@ func (e *ephemeralCopies) isEphemeral(ctx context.Context, client *kv.Client) (b
 
 // noteBuilt reads an ephemeral copy that has just reached a seqno in a move. The copy may enter the
 // map and lose its active before the next poll, and snapshots.go then needs an earlier reading.
-func (a *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
-	ctx, cancel := context.WithTimeout(ctx, a.Limits.Query)
+func (w *worker) noteBuilt(ctx context.Context, vb uint16, reached uint64) error {
+	ctx, cancel := context.WithTimeout(ctx, w.Limits.Query)
 	defer cancel()
-	client, err := a.nodes.main.Client(ctx)
+	client, err := w.nodes.main.Client(ctx)
 	if err != nil {
 		return err
 	}
-	if ephemeral, err := a.ephemeral.isEphemeral(ctx, client); !ephemeral {
+	if ephemeral, err := w.ephemeral.isEphemeral(ctx, client); !ephemeral {
 		return err
 	}
-	reading := a.snapshots.begin(client, dcp.Status{})
+	reading := w.snapshots.begin(client, dcp.Status{})
 	info, err := client.VBucketSeqno(ctx, vb)
 	if err == nil && info.SnapshotEnd == 0 && info.High >= reached {
 		// High itself proves nothing, because the next snapshot may begin while the engine answers.
-		a.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
+		w.snapshots.finishBuilt(reading, vb, kv.VBucketInfo{UUID: info.UUID, HighSeqno: info.High, CompleteSeqno: reached})
 	}
 	return err
 }
 
 // nothingPersisted reports whether there are changes, and none is on disk. Other buckets needn't be asked for their kind.
 func nothingPersisted(copies map[uint16]kv.VBucketInfo) (changed bool) {
-	for _, is := range copies {
-		if is.PersistedSeqno > 0 {
+	for _, info := range copies {
+		if info.PersistedSeqno > 0 {
 			return false
 		}
-		changed = changed || is.HighSeqno > 0
+		changed = changed || info.HighSeqno > 0
 	}
 	return changed
 }

@@ -21,7 +21,7 @@ import (
 // downloads copies vbuckets as files. The rules that protect an engine are enforced here, by asking the engine itself, so they also hold for
 // downloads that an earlier manager has left running.
 type downloads struct {
-	// conn is not the worker's main connection: if these commands hang, the move must be able to go on with DCP.
+	// conn is not the worker's main connection: if these commands hang, the move must be able to continue with DCP.
 	conn engineconn.KV
 	// starting is a lock that is held from counting the running downloads until one more has been started.
 	starting chan struct{}
@@ -42,8 +42,8 @@ const stallTimeout = 10 * time.Second
 
 var errStalled = errors.New("other downloads to the node make no progress; if that lasts, only a restart of the engine ends them")
 
-// queued records the engine's count for a download that has to wait, and returns an error if waiting is pointless.
-func (d *downloads) queued(received uint64) error {
+// recordQueued records the engine's count for a download that has to wait, and returns an error if waiting is pointless.
+func (d *downloads) recordQueued(received uint64) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.stall.Idle(received, time.Now()) >= stallTimeout {
@@ -59,12 +59,12 @@ const (
 )
 
 // longPoll is how long a command waits for a download before it answers anyway.
-func (a *worker) longPoll() time.Duration { return min(time.Second, a.Limits.Query/2) }
+func (w *worker) longPoll() time.Duration { return min(time.Second, w.Limits.Query/2) }
 
 // withClient calls f with the client of a connection, whichever load the engine has, unless fence has ended by the time it is connected.
-func (a *worker) withClient(ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
-	anyLoad := func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinLoad(ctx, conn, "") }
-	return sendFenced(ctx, fence, anyLoad, a.Limit(c), func(ctx context.Context, node engineconn.KV) error {
+func (w *worker) withClient(ctx, fence context.Context, conn engineconn.KV, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
+	anyIncarnation := func(ctx context.Context) (engineconn.KV, error) { return engineconn.PinIncarnation(ctx, conn, "") }
+	return sendFenced(ctx, fence, anyIncarnation, w.Limit(c), func(ctx context.Context, node engineconn.KV) error {
 		engine, err := node.Client(ctx)
 		if err != nil {
 			return err
@@ -74,8 +74,8 @@ func (a *worker) withClient(ctx, fence context.Context, conn engineconn.KV, c wo
 }
 
 // onFiles is [worker.withClient] on the connection for files.
-func (a *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
-	err := a.withClient(ctx, fence, a.nodes.files.conn, c, f)
+func (w *worker) onFiles(ctx, fence context.Context, c workercmd.Command, f func(context.Context, *kv.Client) error) error {
+	err := w.withClient(ctx, fence, w.nodes.files.conn, c, f)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("%w; if the engine serves documents, its AuxIO threads may be deadlocked, and only a restart of the engine helps", err)
 	}
@@ -95,8 +95,8 @@ func release(ctx context.Context, engine *kv.Client, vb uint16) error {
 	return engine.ReleaseSnapshot(ctx, vb)
 }
 
-func (a *worker) releaseFiles(ctx, fence context.Context, r workercmd.ReleaseFiles) error {
-	return a.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
+func (w *worker) releaseFiles(ctx, fence context.Context, r workercmd.ReleaseFiles) error {
+	return w.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
 		if err := release(ctx, engine, r.VB); err != nil || r.MaxBytes == 0 {
 			return err
 		}
@@ -126,12 +126,12 @@ func checkFile(stats map[string]uint64, maxBytes uint64) error {
 	return nil
 }
 
-func (a *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadFiles) (answer workercmd.Download, err error) {
-	source, known := a.Endpoint(r.Producer)
+func (w *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadFiles) (answer workercmd.Download, err error) {
+	source, known := w.Endpoint(r.Producer)
 	if !known {
 		return answer, fmt.Errorf("%w %q", cluster.ErrUnknownNode, r.Producer)
 	}
-	err = a.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
+	err = w.onFiles(ctx, fence, r, func(ctx context.Context, engine *kv.Client) error {
 		if state, err := engine.VBucketState(ctx, r.VB); err != nil {
 			return err
 		} else if state != mcbp.VBucketMissing {
@@ -140,13 +140,13 @@ func (a *worker) downloadFiles(ctx, fence context.Context, r workercmd.DownloadF
 		if err := release(ctx, engine, r.VB); err != nil { // an old snapshot would be taken for the download
 			return err
 		}
-		waiting, cancel := context.WithTimeout(fence, a.longPoll())
+		waiting, cancel := context.WithTimeout(fence, w.longPoll())
 		defer cancel()
-		started, err := a.nodes.files.start(ctx, waiting, engine, r.VB, source)
+		started, err := w.nodes.files.start(ctx, waiting, engine, r.VB, source)
 		if answer.Status = kv.SnapshotRunning; !started && err == nil {
 			answer.Status = workercmd.DownloadQueued
-			if answer.Received, err = received(ctx, engine); err == nil {
-				err = a.nodes.files.queued(answer.Received)
+			if answer.Received, err = receivedBytes(ctx, engine); err == nil {
+				err = w.nodes.files.recordQueued(answer.Received)
 			}
 		}
 		return err
@@ -183,8 +183,8 @@ func (d *downloads) start(ctx, waiting context.Context, engine *kv.Client, vb ui
 	return false, err
 }
 
-func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.Download, err error) {
-	engine, err := a.nodes.files.conn.Client(ctx)
+func (w *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.Download, err error) {
+	engine, err := w.nodes.files.conn.Client(ctx)
 	if err != nil {
 		return answer, err
 	}
@@ -195,8 +195,8 @@ func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 		if answer.Status != kv.SnapshotRunning {
 			break
 		}
-		if time.Since(began) >= a.longPoll() {
-			answer.Received, err = received(ctx, engine)
+		if time.Since(began) >= w.longPoll() {
+			answer.Received, err = receivedBytes(ctx, engine)
 			return answer, err
 		}
 		if !timing.Sleep(ctx, min(max(time.Since(began)/8, shortestPoll), longestPoll)) {
@@ -204,7 +204,7 @@ func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 		}
 	}
 	select {
-	case a.nodes.files.ended <- struct{}{}:
+	case w.nodes.files.ended <- struct{}{}:
 	default:
 	}
 	all, err := engine.Snapshots(ctx)
@@ -215,8 +215,8 @@ func (a *worker) readDownload(ctx context.Context, vb uint16) (answer workercmd.
 	return answer, err
 }
 
-// received returns the engine's count of downloaded bytes. It is too expensive for polling, because the engine sends all of its statistics.
-func received(ctx context.Context, engine *kv.Client) (bytes uint64, err error) {
+// receivedBytes returns the engine's count of downloaded bytes. It is too expensive for polling, because the engine sends all of its statistics.
+func receivedBytes(ctx context.Context, engine *kv.Client) (bytes uint64, err error) {
 	err = engine.Stats(ctx, "", func(key, value string) {
 		if key == "ep_snapshot_read_bytes" {
 			bytes, _ = strconv.ParseUint(value, 10, 64) // an unreadable value counts as no progress
@@ -225,13 +225,13 @@ func received(ctx context.Context, engine *kv.Client) (bytes uint64, err error) 
 	return bytes, err
 }
 
-// loadGrace is how long a load may go on after its epoch or its worker has ended.
+// loadGrace is how long a load may continue after its epoch or its worker has ended.
 const loadGrace = 5 * time.Second
 
 // loadFiles has a connection of its own, which outlives the worker. If that connection closes during the load, engine 8.0 refuses to change
 // the vbucket's state until it is restarted.
-func (a *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
-	conn, err := a.Dial(a.node, a.bucket)
+func (w *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) error {
+	conn, err := w.Dial(w.node, w.bucket)
 	if err != nil {
 		return err
 	}
@@ -239,9 +239,9 @@ func (a *worker) loadFiles(ctx, fence context.Context, r workercmd.LoadFiles) er
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(fence, func() { time.AfterFunc(loadGrace, cancel) })()
-	err = a.withClient(ctx, fence, conn, r, func(ctx context.Context, engine *kv.Client) error { return engine.LoadSnapshot(ctx, r.VB) })
+	err = w.withClient(ctx, fence, conn, r, func(ctx context.Context, engine *kv.Client) error { return engine.LoadSnapshot(ctx, r.VB) })
 	if err == nil {
-		a.StateSet(a.bucket, a.node, workercmd.CopyState{VB: r.VB, State: mcbp.VBucketReplica})
+		w.StateSet(w.bucket, w.node, workercmd.CopyState{VB: r.VB, State: mcbp.VBucketReplica})
 	}
 	return err
 }

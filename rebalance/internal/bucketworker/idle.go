@@ -60,11 +60,11 @@ func sameStreams(a, b []dcp.ReplicationStatus) bool {
 	})
 }
 
-// settled reports whether no copy can change without getting a new seqno or state.
-func (r reading) settled() bool {
-	for _, is := range r.copies {
-		listed := is.State == mcbp.VBucketActive || is.State == mcbp.VBucketReplica
-		if !listed || is.SnapshotEnd != 0 || is.PersistedSeqno != is.HighSeqno {
+// isSettled reports whether no copy can change without getting a new seqno or state.
+func (r reading) isSettled() bool {
+	for _, info := range r.copies {
+		listed := info.State == mcbp.VBucketActive || info.State == mcbp.VBucketReplica
+		if !listed || info.SnapshotEnd != 0 || info.PersistedSeqno != info.HighSeqno {
 			return false
 		}
 	}
@@ -73,10 +73,10 @@ func (r reading) settled() bool {
 
 func seqnosOf(copies map[uint16]kv.VBucketInfo) (s seqnos) {
 	for _, vb := range slices.Sorted(maps.Keys(copies)) {
-		if is := copies[vb]; is.State == mcbp.VBucketActive {
-			s.active = append(s.active, mcbp.VBSeqno{VBucket: vb, Seqno: is.HighSeqno})
+		if info := copies[vb]; info.State == mcbp.VBucketActive {
+			s.active = append(s.active, mcbp.VBSeqno{VBucket: vb, Seqno: info.HighSeqno})
 		} else {
-			s.replica = append(s.replica, mcbp.VBSeqno{VBucket: vb, Seqno: is.HighSeqno})
+			s.replica = append(s.replica, mcbp.VBSeqno{VBucket: vb, Seqno: info.HighSeqno})
 		}
 	}
 	return s
@@ -93,8 +93,8 @@ type idleDetector struct {
 	confirmed time.Time
 }
 
-// command must be called before anything that may change a copy. Call the returned function afterwards.
-func (d *idleDetector) command() (ended func()) {
+// noteCommand must be called before anything that may change a copy. Call the returned function afterwards.
+func (d *idleDetector) noteCommand() (ended func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.commands.begun++
@@ -109,14 +109,14 @@ func (d *idleDetector) command() (ended func()) {
 func (d *idleDetector) begin(now time.Time, client *kv.Client) (next reading, idle *reading) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if client != nil && client == d.last.client && d.idle() && now.Sub(d.last.asked) < rereadInterval {
+	if client != nil && client == d.last.client && d.isIdle() && now.Sub(d.last.asked) < rereadInterval {
 		idle = new(d.last)
 	}
 	return reading{asked: now, client: client, commands: d.commands}, idle
 }
 
-// idle reports whether the readings have been the same for long enough, and no command has begun since. The caller must hold d.mu.
-func (d *idleDetector) idle() bool {
+// isIdle reports whether the readings have been the same for long enough, and no command has begun since. The caller must hold d.mu.
+func (d *idleDetector) isIdle() bool {
 	return d.commands == d.last.commands && d.last.asked.Sub(d.since) >= idleAfter
 }
 
@@ -133,7 +133,7 @@ func (d *idleDetector) confirm(r reading, asked time.Time) {
 func (d *idleDetector) idleSince(now time.Time) time.Time {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.idle() || now.Sub(d.confirmed) > sharedFor || d.last.client == nil || d.last.client.Err() != nil {
+	if !d.isIdle() || now.Sub(d.confirmed) > sharedFor || d.last.client == nil || d.last.client.Err() != nil {
 		return time.Time{}
 	}
 	return d.since
@@ -143,7 +143,7 @@ func (d *idleDetector) idleSince(now time.Time) time.Time {
 func (d *idleDetector) record(now time.Time, r reading) map[uint16]kv.VBucketInfo {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if r.follows(d.last) && r.settled() && reflect.DeepEqual(r.copies, d.last.copies) {
+	if r.follows(d.last) && r.isSettled() && reflect.DeepEqual(r.copies, d.last.copies) {
 		r.copies, r.seqnos = d.last.copies, seqnosOf(r.copies)
 	} else {
 		d.since = now

@@ -30,8 +30,8 @@ type countedKV struct {
 }
 
 func (c *countedKV) Pin(ctx context.Context) (engineconn.KV, string, error) {
-	pinned, load, err := c.KV.Pin(ctx)
-	return &countedKV{pinned, c.readings}, load, err
+	pinned, incarnation, err := c.KV.Pin(ctx)
+	return &countedKV{pinned, c.readings}, incarnation, err
 }
 
 func (c *countedKV) VBucketStates(ctx context.Context) (map[uint16]kv.VBucketInfo, error) {
@@ -118,7 +118,7 @@ func TestAnIdleBucketIsReadOnceAMinute(t *testing.T) {
 		w.streams.status.Links = []dcp.ReplicationStatus{{Producer: "n1", Streams: []uint16{1}}}
 		assert.Equal(t, 2, w.poll(5), "a new stream may bring another failover log")
 
-		ended := w.worker.idle.command()
+		ended := w.worker.idle.noteCommand()
 		assert.Equal(t, 5, w.poll(5), "a running command may take effect at any time")
 		ended()
 		assert.Equal(t, 2, w.poll(5))
@@ -181,7 +181,7 @@ func TestHealthChecksOnlyRelyOnARecentPoll(t *testing.T) {
 		w.poll(2)
 		assert.True(t, since().After(first))
 
-		w.worker.idle.command()()
+		w.worker.idle.noteCommand()()
 		assert.Zero(t, since())
 		w.poll(2)
 		require.NotZero(t, since())
@@ -194,7 +194,7 @@ func TestHealthChecksOnlyRelyOnARecentPoll(t *testing.T) {
 func TestNoChangeOfAnIdleBucketIsMissed(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w, dice := watchNode(t), seeds.Rand()
+		w, rng := watchNode(t), seeds.Rand()
 		states := []mcbp.VBucketState{mcbp.VBucketActive, mcbp.VBucketReplica, mcbp.VBucketPending, mcbp.VBucketDead}
 		changes := []struct {
 			name string
@@ -209,7 +209,7 @@ func TestNoChangeOfAnIdleBucketIsMissed(t *testing.T) {
 				w.node.SetDiskRate(0)
 			}},
 			{"state", func() {
-				w.setState(1, states[dice.IntN(len(states))])
+				w.setState(1, states[rng.IntN(len(states))])
 				w.poll(3)
 				w.setState(1, mcbp.VBucketReplica)
 			}},
@@ -219,7 +219,7 @@ func TestNoChangeOfAnIdleBucketIsMissed(t *testing.T) {
 				require.NoError(t, w.other.DeleteVBucket(t.Context(), 2))
 			}},
 			{"topology", func() {
-				topology := [][]string{{"n0", fmt.Sprint("n", 1+dice.IntN(9))}}
+				topology := [][]string{{"n0", fmt.Sprint("n", 1+rng.IntN(9))}}
 				_, err := w.worker.run(t.Context(), t.Context(), workercmd.SetState{VB: 0, State: mcbp.VBucketActive, Topology: topology})
 				require.NoError(t, err)
 			}},
@@ -233,10 +233,10 @@ func TestNoChangeOfAnIdleBucketIsMissed(t *testing.T) {
 		}
 		var story []string
 		for range long.Choose(3, 30) {
-			for _, i := range dice.Perm(len(changes)) {
+			for _, i := range rng.Perm(len(changes)) {
 				story = append(story, changes[i].name)
 				changes[i].make()
-				w.poll(1+dice.IntN(4), story...)
+				w.poll(1+rng.IntN(4), story...)
 			}
 		}
 	})

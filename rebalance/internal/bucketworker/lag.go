@@ -61,33 +61,33 @@ func (p *positions) lag(now time.Time, vb uint16, complete uint64) time.Duration
 }
 
 // pollProducers runs until ctx ends. It ignores errors: a failed poll proves nothing, and the replication reports why a node can't be reached.
-func (a *worker) pollProducers(ctx context.Context) {
+func (w *worker) pollProducers(ctx context.Context) {
 	producers := map[string]*producer{}
-	defer a.connectProducers(producers, nil)
+	defer w.connectProducers(producers, nil)
 	for began := time.Now(); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(time.Until(timing.NextTick(began, lagInterval, lagOffset))):
 			began = time.Now()
-			a.pollOnce(ctx, producers)
+			w.pollOnce(ctx, producers)
 		}
 	}
 }
 
-func (a *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
+func (w *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 	ctx, cancel := context.WithTimeout(ctx, lagInterval)
 	defer cancel()
-	status, err := a.replications.Status(ctx)
+	status, err := w.replications.Status(ctx)
 	if err != nil {
 		return
 	}
-	a.connectProducers(producers, status.Desired)
+	w.connectProducers(producers, status.Desired)
 	_, _ = engineconn.Each(slices.Sorted(maps.Keys(producers)), func(node string) (struct{}, error) {
 		asked, seqnos, err := producers[node].poll(ctx)
-		for _, is := range seqnos {
-			if status.Desired[is.VBucket] == node {
-				a.positions.add(is.VBucket, position{asked, is.Seqno})
+		for _, seqno := range seqnos {
+			if status.Desired[seqno.VBucket] == node {
+				w.positions.add(seqno.VBucket, position{asked, seqno.Seqno})
 			}
 		}
 		return struct{}{}, err
@@ -95,11 +95,11 @@ func (a *worker) pollOnce(ctx context.Context, producers map[string]*producer) {
 }
 
 // connectProducers updates the map, so that it has exactly the producers of these streams, at their current addresses.
-func (a *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
+func (w *worker) connectProducers(producers map[string]*producer, streams map[uint16]string) {
 	wanted := map[string]string{} // addresses
 	for _, node := range streams {
 		if _, known := wanted[node]; !known {
-			at, _ := a.Endpoint(node)
+			at, _ := w.Endpoint(node)
 			wanted[node] = at.Addr
 		}
 	}
@@ -113,7 +113,7 @@ func (a *worker) connectProducers(producers map[string]*producer, streams map[ui
 		if producers[node] != nil {
 			continue
 		}
-		if connection, err := a.Dial(node, a.bucket); err == nil {
+		if connection, err := w.Dial(node, w.bucket); err == nil {
 			producers[node] = &producer{KV: connection, addr: addr}
 		}
 	}
@@ -137,7 +137,7 @@ func (p *producer) poll(ctx context.Context) (asked time.Time, seqnos []mcbp.VBS
 		return asked, nil, err
 	}
 	defer func() {
-		// The connection may hang for good. But a new one has no backlog, and would hide a slow link before the manager has seen the lag.
+		// The connection may hang permanently. But a new one has no backlog, and would hide a slow link before the manager has seen the lag.
 		timedOut := err != nil && ctx.Err() != nil
 		if timedOut && p.timedOut {
 			p.Reset()

@@ -28,7 +28,7 @@ type machine struct {
 type effect interface{ isEffect() }
 
 type (
-	// runCommand runs a command. Its end is reported to machine.ended.
+	// runCommand runs a command. Its end is reported to machine.handleCommandEnd.
 	runCommand struct {
 		ID      int
 		Command workercmd.Change
@@ -38,7 +38,7 @@ type (
 		ID  int
 		Err error
 	}
-	// settleReplications makes the replications accept an epoch and no lower one. The result is reported to machine.replicationsSettled.
+	// settleReplications makes the replications accept an epoch and no lower one. The result is reported to machine.handleReplicationsSettled.
 	settleReplications struct{ Epoch uint64 }
 	// armGrace calls machine.graceOver for this epoch after [Limits.Grace].
 	armGrace struct{ Epoch uint64 }
@@ -55,8 +55,8 @@ func (armGrace) isEffect()           {}
 func (resetNode) isEffect()          {}
 func (nowServing) isEffect()         {}
 
-// newest returns the highest known epoch.
-func (m *machine) newest() uint64 { return max(m.prepared, m.preparing) }
+// newestEpoch returns the highest known epoch.
+func (m *machine) newestEpoch() uint64 { return max(m.prepared, m.preparing) }
 
 // submit accepts a command.
 func (m *machine) submit(id int, c workercmd.Change) []effect {
@@ -71,7 +71,7 @@ func (m *machine) submit(id int, c workercmd.Change) []effect {
 }
 
 func (m *machine) stale(id int, epoch uint64) effect {
-	return answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: epoch, Current: m.newest()}}
+	return answerCaller{ID: id, Err: &dcp.StaleEpoch{Got: epoch, Current: m.newestEpoch()}}
 }
 
 // start runs the commands that don't have to wait for an earlier one on the same vbucket.
@@ -82,8 +82,8 @@ func (m *machine) start() (effects []effect) {
 	return effects
 }
 
-// ended handles the end of a command. The process answers the caller itself.
-func (m *machine) ended(id int) []effect {
+// handleCommandEnd handles the end of a command. The process answers the caller itself.
+func (m *machine) handleCommandEnd(id int) []effect {
 	m.queue.Ended(id)
 	return append(m.start(), m.finishPreparing()...)
 }
@@ -103,13 +103,13 @@ func (m *machine) suspend() (effects []effect) {
 // replace requires a new preparation, even for the epoch that is already prepared.
 func (m *machine) replace() { m.suspended, m.replaced = true, true }
 
-// resume lets the manager that prepared the epoch go on.
+// resume lets the manager that prepared the epoch continue.
 func (m *machine) resume() { m.suspended = m.replaced }
 
 // prepare accepts a request to switch to an epoch. It is answered once nothing of a lower epoch is running.
 func (m *machine) prepare(id int, epoch uint64) []effect {
 	switch {
-	case epoch == 0 || epoch < m.newest():
+	case epoch == 0 || epoch < m.newestEpoch():
 		return []effect{m.stale(id, epoch)}
 	case epoch == m.preparing:
 		m.waiting = append(m.waiting, id)
@@ -130,8 +130,8 @@ func (m *machine) prepare(id int, epoch uint64) []effect {
 	return append(effects, settleReplications{Epoch: epoch}, armGrace{Epoch: epoch})
 }
 
-// replicationsSettled handles the result of settleReplications.
-func (m *machine) replicationsSettled(epoch uint64, err error) []effect {
+// handleReplicationsSettled handles the result of settleReplications.
+func (m *machine) handleReplicationsSettled(epoch uint64, err error) []effect {
 	if epoch != m.preparing {
 		return nil
 	}

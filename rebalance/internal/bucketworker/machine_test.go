@@ -25,7 +25,7 @@ func changeOfAll(epoch uint64) workercmd.Change {
 func preparedWorker(t *testing.T, epoch uint64) *machine {
 	m := &machine{}
 	require.Equal(t, []effect{settleReplications{epoch}, armGrace{epoch}}, m.prepare(-1, epoch))
-	require.Equal(t, []effect{nowServing{epoch}, answerCaller{ID: -1}}, m.replicationsSettled(epoch, nil))
+	require.Equal(t, []effect{nowServing{epoch}, answerCaller{ID: -1}}, m.handleReplicationsSettled(epoch, nil))
 	return m
 }
 
@@ -57,11 +57,11 @@ func TestAWorkerOnlySerialisesChangesToTheSameVBucket(t *testing.T) {
 	assert.Empty(t, m.submit(4, changeOfAll(5)))
 	assert.Empty(t, m.submit(5, changeOf(5, 9)), "comes after an order on all")
 
-	assert.Empty(t, m.ended(3))
-	assert.Equal(t, []effect{runCommand{2, changeOf(5, 7)}}, m.ended(1))
-	assert.Equal(t, []effect{runCommand{4, changeOfAll(5)}}, m.ended(2))
-	assert.Equal(t, []effect{runCommand{5, changeOf(5, 9)}}, m.ended(4))
-	assert.Empty(t, m.ended(5))
+	assert.Empty(t, m.handleCommandEnd(3))
+	assert.Equal(t, []effect{runCommand{2, changeOf(5, 7)}}, m.handleCommandEnd(1))
+	assert.Equal(t, []effect{runCommand{4, changeOfAll(5)}}, m.handleCommandEnd(2))
+	assert.Equal(t, []effect{runCommand{5, changeOf(5, 9)}}, m.handleCommandEnd(4))
+	assert.Empty(t, m.handleCommandEnd(5))
 }
 
 func TestPrepareWaitsForRunningCommandsAndRefusesQueuedOnes(t *testing.T) {
@@ -72,8 +72,8 @@ func TestPrepareWaitsForRunningCommandsAndRefusesQueuedOnes(t *testing.T) {
 	assert.Equal(t, []effect{stale(4, 5, 6)}, m.submit(4, changeOf(5, 8)), "the old epoch is over")
 	assert.Equal(t, []effect{stale(5, 6, 6)}, m.submit(5, changeOf(6, 8)), "the new one has not begun")
 	assert.Empty(t, m.prepare(6, 6))
-	assert.Empty(t, m.replicationsSettled(6, nil), "an order of the old epoch still runs")
-	assert.Equal(t, []effect{nowServing{6}, answerCaller{ID: 3}, answerCaller{ID: 6}}, m.ended(1))
+	assert.Empty(t, m.handleReplicationsSettled(6, nil), "an order of the old epoch still runs")
+	assert.Equal(t, []effect{nowServing{6}, answerCaller{ID: 3}, answerCaller{ID: 6}}, m.handleCommandEnd(1))
 	assert.Equal(t, []effect{runCommand{7, changeOf(6, 8)}}, m.submit(7, changeOf(6, 8)))
 }
 
@@ -83,9 +83,9 @@ func TestPrepareResetsTheNodeOnlyAfterTheGraceAndOnlyIfSomethingRuns(t *testing.
 	m.prepare(2, 6)
 	assert.Empty(t, m.graceOver(5), "an earlier epoch's timer")
 	assert.Equal(t, []effect{resetNode{}}, m.graceOver(6))
-	assert.Empty(t, m.ended(1))
+	assert.Empty(t, m.handleCommandEnd(1))
 	assert.Empty(t, m.graceOver(6))
-	assert.Equal(t, []effect{nowServing{6}, answerCaller{ID: 2}}, m.replicationsSettled(6, nil))
+	assert.Equal(t, []effect{nowServing{6}, answerCaller{ID: 2}}, m.handleReplicationsSettled(6, nil))
 	assert.Empty(t, m.graceOver(6))
 }
 
@@ -93,15 +93,15 @@ func TestPrepareIsSupersededByAHigherEpoch(t *testing.T) {
 	m := preparedWorker(t, 5)
 	m.prepare(1, 6)
 	assert.Equal(t, []effect{stale(1, 6, 7), settleReplications{7}, armGrace{7}}, m.prepare(2, 7))
-	assert.Empty(t, m.replicationsSettled(6, nil), "the answer of the epoch that was overtaken")
-	assert.Equal(t, []effect{nowServing{7}, answerCaller{ID: 2}}, m.replicationsSettled(7, nil))
+	assert.Empty(t, m.handleReplicationsSettled(6, nil), "the answer of the epoch that was overtaken")
+	assert.Equal(t, []effect{nowServing{7}, answerCaller{ID: 2}}, m.handleReplicationsSettled(7, nil))
 }
 
 func TestWorkerServesOnlyReadsWhenItsReplicationsCannotBeSettled(t *testing.T) {
 	m := preparedWorker(t, 5)
 	m.prepare(1, 6)
 	broken := errors.New("broken")
-	assert.Equal(t, []effect{answerCaller{ID: 1, Err: broken}}, m.replicationsSettled(6, broken))
+	assert.Equal(t, []effect{answerCaller{ID: 1, Err: broken}}, m.handleReplicationsSettled(6, broken))
 	assert.Equal(t, []effect{stale(2, 5, 0)}, m.submit(2, changeOf(5, 7)))
 	assert.Equal(t, []effect{stale(3, 6, 0)}, m.submit(3, changeOf(6, 7)))
 }
@@ -157,7 +157,7 @@ func (h *workerHistory) settle() {
 	if len(h.settling) > 0 {
 		epoch := h.settling[0]
 		h.settling = h.settling[1:]
-		h.perform(h.machine.replicationsSettled(epoch, nil))
+		h.perform(h.machine.handleReplicationsSettled(epoch, nil))
 	}
 }
 
@@ -169,7 +169,7 @@ func (h *workerHistory) end() {
 		delete(h.running, id)
 		require.True(h.t, h.open[id])
 		delete(h.open, id)
-		h.perform(h.machine.ended(id))
+		h.perform(h.machine.handleCommandEnd(id))
 	}
 }
 
@@ -217,12 +217,12 @@ func TestTheNextManagerMustPrepareTheSameEpochAgain(t *testing.T) {
 	assert.Equal(t, []effect{answerCaller{ID: 2, Err: dcp.ErrSuspended}}, m.suspend())
 	assert.Equal(t, []effect{stale(3, 5, 0)}, m.submit(3, changeOf(5, 8)))
 	assert.Equal(t, []effect{settleReplications{5}, armGrace{5}}, m.prepare(4, 5))
-	assert.Empty(t, m.replicationsSettled(5, nil), "the first command has not ended")
+	assert.Empty(t, m.handleReplicationsSettled(5, nil), "the first command has not ended")
 
 	assert.Equal(t, []effect{answerCaller{ID: 4, Err: dcp.ErrSuspended}}, m.suspend())
-	assert.Empty(t, m.ended(1))
+	assert.Empty(t, m.handleCommandEnd(1))
 	assert.Equal(t, []effect{settleReplications{5}, armGrace{5}}, m.prepare(5, 5))
-	assert.Equal(t, []effect{nowServing{5}, answerCaller{ID: 5}}, m.replicationsSettled(5, nil))
+	assert.Equal(t, []effect{nowServing{5}, answerCaller{ID: 5}}, m.handleReplicationsSettled(5, nil))
 	assert.Equal(t, []effect{runCommand{6, changeOf(5, 8)}}, m.submit(6, changeOf(5, 8)))
 
 	assert.Empty(t, m.suspend())

@@ -23,23 +23,23 @@ type Pool struct {
 
 	mu sync.Mutex
 	// trees has the replications of all workers. Traffic is counted here rather than in a process, because the throttle needs current numbers.
-	trees map[place]Replications
+	trees map[bucketOnNode]Replications
 	// demotions are the names of the processes that [Pool.Demote] has started. Some may have ended.
 	demotions map[string]bool
 	// stopping has a channel for each tree that is being stopped. It is closed when the last Stop has finished.
-	stopping map[place]chan struct{}
+	stopping map[bucketOnNode]chan struct{}
 	// endedTraffic counts the bytes of replications that have ended.
 	endedTraffic uint64
 }
 
-// place is a bucket on a node.
-type place struct{ bucket, node string }
+// bucketOnNode is a bucket on a node.
+type bucketOnNode struct{ bucket, node string }
 
 var _ workercmd.Workers = (*Pool)(nil)
 
 // New returns a pool without trees.
 func New(o Options) *Pool {
-	return &Pool{Options: o, trees: map[place]Replications{}, demotions: map[string]bool{}, stopping: map[place]chan struct{}{}}
+	return &Pool{Options: o, trees: map[bucketOnNode]Replications{}, demotions: map[string]bool{}, stopping: map[bucketOnNode]chan struct{}{}}
 }
 
 // poolName is the name of the supervisor of all trees.
@@ -141,7 +141,7 @@ const stopTimeout = 10 * time.Second
 func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
 	var confirmed workercmd.Confirmed
 	var err error
-	at, done := place{bucket, node}, make(chan struct{})
+	at, done := bucketOnNode{bucket, node}, make(chan struct{})
 	p.mu.Lock()
 	earlier := p.stopping[at]
 	p.stopping[at] = done
@@ -171,7 +171,7 @@ func (p *Pool) Stop(ctx context.Context, bucket, node string) (workercmd.Confirm
 // awaitStop waits until no Stop of a tree is in progress. Otherwise a start could find the old tree running, or the Stop could end the new one.
 func (p *Pool) awaitStop(ctx context.Context, bucket, node string) error {
 	p.mu.Lock()
-	done := p.stopping[place{bucket, node}]
+	done := p.stopping[bucketOnNode{bucket, node}]
 	p.mu.Unlock()
 	if done == nil {
 		return nil
@@ -201,7 +201,7 @@ func (p *Pool) stop(ctx context.Context, bucket, node string) (workercmd.Confirm
 func (p *Pool) register(bucket, node string, r Replications) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at := place{bucket, node}
+	at := bucketOnNode{bucket, node}
 	if last := p.trees[at]; last != nil && last != r {
 		p.endedTraffic += last.TrafficBytes()
 	}
@@ -212,7 +212,7 @@ func (p *Pool) register(bucket, node string, r Replications) {
 func (p *Pool) unregister(bucket, node string) (confirmed workercmd.Confirmed) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at := place{bucket, node}
+	at := bucketOnNode{bucket, node}
 	if last := p.trees[at]; last != nil {
 		p.endedTraffic += last.TrafficBytes()
 		confirmed = last.Seal()
@@ -222,7 +222,7 @@ func (p *Pool) unregister(bucket, node string) (confirmed workercmd.Confirmed) {
 }
 
 // each calls do for all workers.
-func (p *Pool) each(do func(at place, r Replications)) {
+func (p *Pool) each(do func(at bucketOnNode, r Replications)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for at, r := range p.trees {
@@ -232,7 +232,7 @@ func (p *Pool) each(do func(at place, r Replications)) {
 
 // Buckets returns the buckets that have a worker on a node, in no particular order.
 func (p *Pool) Buckets(node string) (buckets []string) {
-	p.each(func(at place, _ Replications) {
+	p.each(func(at bucketOnNode, _ Replications) {
 		if at.node == node {
 			buckets = append(buckets, at.bucket)
 		}
@@ -244,27 +244,29 @@ func (p *Pool) Buckets(node string) (buckets []string) {
 func (p *Pool) Count(bucket, node string, vbs []uint16) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if r := p.trees[place{bucket, node}]; r != nil {
+	if r := p.trees[bucketOnNode{bucket, node}]; r != nil {
 		r.TrackTraffic(vbs)
 	}
 }
 
 // CountNothing stops counting move traffic.
-func (p *Pool) CountNothing() { p.each(func(_ place, r Replications) { r.TrackTraffic(nil) }) }
+func (p *Pool) CountNothing() { p.each(func(_ bucketOnNode, r Replications) { r.TrackTraffic(nil) }) }
 
 // Silent says that a node no longer answers. Replications with it are closed and retried.
 func (p *Pool) Silent(node string, reason error) {
-	p.each(func(_ place, r Replications) { r.Silent(node, reason) })
+	p.each(func(_ bucketOnNode, r Replications) { r.Silent(node, reason) })
 }
 
 // Returned says that a node can be reached again. Replications waiting to reconnect to it try at once.
-func (p *Pool) Returned(node string) { p.each(func(_ place, r Replications) { r.Returned(node) }) }
+func (p *Pool) Returned(node string) {
+	p.each(func(_ bucketOnNode, r Replications) { r.Returned(node) })
+}
 
 // Expect sets which replications a bucket should have, for the metrics. A replication that was never requested, because its node has been
 // away since the manager started, then counts as down. Without chains none are expected.
 func (p *Pool) Expect(bucket string, chains vbmap.Map) {
 	producers := Producers(chains)
-	p.each(func(at place, r Replications) {
+	p.each(func(at bucketOnNode, r Replications) {
 		if at.bucket == bucket {
 			r.Expect(producers[at.node])
 		}
@@ -288,7 +290,7 @@ func Producers(chains vbmap.Map) map[string][]string {
 func (p *Pool) ExpectFrom(bucket, node string, producers []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if r := p.trees[place{bucket, node}]; r != nil {
+	if r := p.trees[bucketOnNode{bucket, node}]; r != nil {
 		r.Expect(producers)
 	}
 }
@@ -310,7 +312,7 @@ func (p *Pool) Suspend() {
 func (p *Pool) Drop(bucket, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if r := p.trees[place{bucket, node}]; r != nil {
+	if r := p.trees[bucketOnNode{bucket, node}]; r != nil {
 		p.Worker(bucket, node).Cast(suspended{})
 		p.Worker(bucket, node).Cast(replaced{}) // if it is started again, it must be prepared again
 		r.Suspend()
@@ -319,12 +321,12 @@ func (p *Pool) Drop(bucket, node string) {
 
 // Replace says that the last manager will not come back. The next one must prepare the workers.
 func (p *Pool) Replace() {
-	p.each(func(at place, _ Replications) { p.Worker(at.bucket, at.node).Cast(replaced{}) })
+	p.each(func(at bucketOnNode, _ Replications) { p.Worker(at.bucket, at.node).Cast(replaced{}) })
 }
 
 // Continue says that the last manager is back.
 func (p *Pool) Continue() {
-	p.each(func(at place, r Replications) {
+	p.each(func(at bucketOnNode, r Replications) {
 		p.Worker(at.bucket, at.node).Cast(continued{})
 		r.Continue()
 	})
@@ -333,7 +335,7 @@ func (p *Pool) Continue() {
 // Heard returns when each node last sent something over a replication.
 func (p *Pool) Heard() map[string]time.Time {
 	last := map[string]time.Time{}
-	p.each(func(_ place, r Replications) {
+	p.each(func(_ bucketOnNode, r Replications) {
 		for node, at := range r.Heard() {
 			if at.After(last[node]) {
 				last[node] = at

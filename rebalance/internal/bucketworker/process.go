@@ -56,130 +56,130 @@ func newProcess(o Options, bucket, node string, r Replications) *process {
 }
 
 // Init opens the worker's own connections. They close with it, which ends any request that it still had in flight.
-func (a *process) Init(c *actors.Context) error {
+func (p *process) Init(c *actors.Context) error {
 	connections := make([]engineconn.KV, 2+persistenceConnections)
 	for i := range connections {
-		connection, err := a.Dial(a.node, a.bucket)
+		connection, err := p.Dial(p.node, p.bucket)
 		if err != nil {
 			return err
 		}
 		connections[i] = connection
 		engineconn.CloseWith(c, connection) // not before the worker's end
 	}
-	a.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
-	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
-	if a.PollsProducers {
+	p.nodes = nodeConnections{main: connections[0], files: newDownloads(connections[1]), persistence: newPersistenceWaits(connections[2:])}
+	p.fence, p.endFence = context.WithCancelCause(c.Ctx())
+	if p.PollsProducers {
 		c.Go(func(ctx context.Context) any {
-			a.pollProducers(ctx)
+			p.pollProducers(ctx)
 			return nil
 		})
 	}
 	return nil
 }
 
-func (a *process) HandleCast(c *actors.Context, msg any) error {
+func (p *process) HandleCast(c *actors.Context, msg any) error {
 	switch msg.(type) {
 	case suspended:
-		a.newFence(c, dcp.ErrSuspended)
-		a.perform(c, a.machine.suspend())
+		p.newFence(c, dcp.ErrSuspended)
+		p.perform(c, p.machine.suspend())
 	case continued:
-		a.machine.resume()
+		p.machine.resume()
 	case replaced:
-		a.machine.replace()
+		p.machine.replace()
 	default:
-		return a.Base.HandleCast(c, msg)
+		return p.Base.HandleCast(c, msg)
 	}
 	return nil
 }
 
-func (a *process) newFence(c *actors.Context, reason error) {
-	a.endFence(reason)
-	a.fence, a.endFence = context.WithCancelCause(c.Ctx())
+func (p *process) newFence(c *actors.Context, reason error) {
+	p.endFence(reason)
+	p.fence, p.endFence = context.WithCancelCause(c.Ctx())
 }
 
-func (a *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
 	case idleSince:
-		from.Reply(a.idle.idleSince(c.Clock().Now()))
+		from.Reply(p.idle.idleSince(c.Clock().Now()))
 	case workercmd.Ahead: // starting the next command early saves nothing in the same process
-		return a.HandleCall(c, from, m.Command)
+		return p.HandleCall(c, from, m.Command)
 	case workercmd.Prepare:
-		a.perform(c, a.machine.prepare(a.remember(from), m.Epoch))
+		p.perform(c, p.machine.prepare(p.remember(from), m.Epoch))
 	case workercmd.Change:
-		a.perform(c, a.machine.submit(a.remember(from), m))
+		p.perform(c, p.machine.submit(p.remember(from), m))
 	case workercmd.Command:
 		c.Go(func(ctx context.Context) any {
 			stack.Grow()
-			value, err := a.read(ctx, m)
+			value, err := p.read(ctx, m)
 			return readEnded{from, workercmd.Answer{Value: value, Err: err}}
 		})
 	default:
-		return a.Base.HandleCall(c, from, msg)
+		return p.Base.HandleCall(c, from, msg)
 	}
 	return nil
 }
 
-func (a *process) remember(from actors.From) int {
-	a.lastID++
-	a.callers[a.lastID] = from
-	return a.lastID
+func (p *process) remember(from actors.From) int {
+	p.lastID++
+	p.callers[p.lastID] = from
+	return p.lastID
 }
 
-func (a *process) HandleInfo(c *actors.Context, msg any) error {
+func (p *process) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case commandEnded:
-		a.answer(m.id, m.answer)
-		a.perform(c, a.machine.ended(m.id))
+		p.answer(m.id, m.answer)
+		p.perform(c, p.machine.handleCommandEnd(m.id))
 	case readEnded:
 		m.from.Reply(m.answer)
 	case replicationsSettled:
-		a.perform(c, a.machine.replicationsSettled(m.epoch, m.err))
+		p.perform(c, p.machine.handleReplicationsSettled(m.epoch, m.err))
 	case graceOver:
-		a.perform(c, a.machine.graceOver(m.epoch))
+		p.perform(c, p.machine.graceOver(m.epoch))
 	default:
-		return a.Base.HandleInfo(c, msg)
+		return p.Base.HandleInfo(c, msg)
 	}
 	return nil
 }
 
-func (a *process) answer(id int, answer workercmd.Answer) {
-	a.callers[id].Reply(answer)
-	delete(a.callers, id)
+func (p *process) answer(id int, answer workercmd.Answer) {
+	p.callers[id].Reply(answer)
+	delete(p.callers, id)
 }
 
-func (a *process) perform(c *actors.Context, effects []effect) {
+func (p *process) perform(c *actors.Context, effects []effect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case runCommand:
-			fence := a.fence
+			fence := p.fence
 			c.Go(func(ctx context.Context) any {
 				stack.Grow()
-				value, err := a.run(ctx, fence, e.Command)
+				value, err := p.run(ctx, fence, e.Command)
 				return commandEnded{e.ID, workercmd.Answer{Value: value, Err: err}}
 			})
 		case answerCaller:
-			a.answer(e.ID, workercmd.Answer{Err: e.Err})
+			p.answer(e.ID, workercmd.Answer{Err: e.Err})
 		case settleReplications:
-			a.newFence(c, dcp.ErrSuperseded)
-			a.log.Debug("agent_preparing", "epoch", e.Epoch)
+			p.newFence(c, dcp.ErrSuperseded)
+			p.log.Debug("agent_preparing", "epoch", e.Epoch)
 			c.Go(func(ctx context.Context) any {
-				defer a.idle.command()() // so that repairs and failovers always begin with a full reading
+				defer p.idle.noteCommand()() // so that repairs and failovers always begin with a full reading
 				// Callers from older epochs have gone or will ask again. A persistence wait that the node never answers would block all others.
-				a.nodes.persistence.reset()
-				return replicationsSettled{e.Epoch, a.replications.Prepare(ctx, e.Epoch)}
+				p.nodes.persistence.reset()
+				return replicationsSettled{e.Epoch, p.replications.Prepare(ctx, e.Epoch)}
 			})
 		case armGrace:
-			c.SendAfter(a.Limits.Grace, graceOver{e.Epoch})
+			c.SendAfter(p.Limits.Grace, graceOver{e.Epoch})
 		case resetNode:
-			a.log.Warn("agent_reset_node", "err", "commands of an older epoch were not answered")
+			p.log.Warn("agent_reset_node", "err", "commands of an older epoch were not answered")
 			c.Go(func(context.Context) any {
-				a.nodes.main.Reset()
-				a.nodes.files.conn.Reset()
+				p.nodes.main.Reset()
+				p.nodes.files.conn.Reset()
 				return nil
 			})
 		case nowServing:
-			a.first.forget()
-			a.log.Debug("agent_prepared", "epoch", e.Epoch)
+			p.first.forget()
+			p.log.Debug("agent_prepared", "epoch", e.Epoch)
 		}
 	}
 }

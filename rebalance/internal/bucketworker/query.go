@@ -16,8 +16,8 @@ import (
 )
 
 // query answers a [workercmd.Query].
-func (a *worker) query(ctx context.Context, items bool) (any, error) {
-	node, load, err := a.nodes.main.Pin(ctx)
+func (w *worker) query(ctx context.Context, items bool) (any, error) {
+	node, incarnation, err := w.nodes.main.Pin(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -30,17 +30,17 @@ func (a *worker) query(ctx context.Context, items bool) (any, error) {
 			return nil, err
 		}
 	}
-	if err := a.first.note(ctx, node); err != nil {
+	if err := w.first.note(ctx, node); err != nil {
 		return nil, err
 	}
-	infos, status, err := a.readCopies(ctx, node, items)
+	infos, status, err := w.readCopies(ctx, node, items)
 	if err != nil {
 		return nil, err
 	}
-	heard, now := a.replications.Heard(), time.Now()
-	answer := a.answers.next(infos, status, func(vb uint16, complete uint64) time.Duration { return a.positions.lag(now, vb, complete) })
-	answer.Admits, answer.Load, answer.Heard, answer.Silent = admits, load, minutesSince(heard, now), silentSince(heard, now)
-	if !admits && load != "" {
+	heard, now := w.replications.Heard(), time.Now()
+	answer := w.answers.next(infos, status, func(vb uint16, complete uint64) time.Duration { return w.positions.lag(now, vb, complete) })
+	answer.Admits, answer.Load, answer.Heard, answer.Silent = admits, incarnation, minutesSince(heard, now), silentSince(heard, now)
+	if !admits && incarnation != "" {
 		answer.Loaded, err = engineconn.LoadedSeqnos(ctx, node, infos)
 	}
 	return answer, err
@@ -73,8 +73,8 @@ func (l *lastAnswer) next(infos map[uint16]kv.VBucketInfo, status dcp.Status, la
 }
 
 func lagsUnchanged(copies map[uint16]workercmd.Copy, lag lagFunc) bool {
-	for vb, is := range copies {
-		if is.State == mcbp.VBucketReplica && is.Lag != lag(vb, is.Complete) {
+	for vb, vbCopy := range copies {
+		if vbCopy.State == mcbp.VBucketReplica && vbCopy.Lag != lag(vb, vbCopy.Complete) {
 			return false
 		}
 	}
@@ -84,24 +84,24 @@ func lagsUnchanged(copies map[uint16]workercmd.Copy, lag lagFunc) bool {
 func copiesOf(infos map[uint16]kv.VBucketInfo, lag lagFunc) map[uint16]workercmd.Copy {
 	copies := make(map[uint16]workercmd.Copy, len(infos))
 	for vb, info := range infos {
-		is := workercmd.Copy{
+		vbCopy := workercmd.Copy{
 			State: info.State, Topology: info.Topology, HighSeqno: info.HighSeqno, Complete: info.CompleteSeqno,
 			HighPrepared: info.HighPreparedSeqno, Completed: info.HighCompletedSeqno, Visible: info.VisibleSeqno, Persisted: info.PersistedSeqno,
 			UUID: info.UUID, Items: info.NumItems,
 		}
-		if is.State == mcbp.VBucketReplica {
-			is.Lag = lag(vb, is.Complete)
+		if vbCopy.State == mcbp.VBucketReplica {
+			vbCopy.Lag = lag(vb, vbCopy.Complete)
 		}
-		copies[vb] = is
+		copies[vb] = vbCopy
 	}
 	return copies
 }
 
 // readCopies returns the engine's copies, which the caller must not change, and the state of the replications just afterwards.
-func (a *worker) readCopies(ctx context.Context, node engineconn.KV, items bool) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+func (w *worker) readCopies(ctx context.Context, node engineconn.KV, items bool) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
 	if items {
 		if copies, err = node.VBuckets(ctx); err == nil {
-			status, err = a.replications.Status(ctx)
+			status, err = w.replications.Status(ctx)
 		}
 		return copies, status, err
 	}
@@ -109,47 +109,47 @@ func (a *worker) readCopies(ctx context.Context, node engineconn.KV, items bool)
 	if err != nil && !engineconn.NotOffered(err) {
 		return nil, status, err
 	}
-	next, idle := a.idle.begin(time.Now(), client)
-	if idle != nil && a.confirms(ctx, client, idle) {
-		status, err = a.replications.Status(ctx)
+	next, idle := w.idle.begin(time.Now(), client)
+	if idle != nil && w.confirms(ctx, client, idle) {
+		status, err = w.replications.Status(ctx)
 		if err != nil {
 			return nil, status, err
 		}
 		if next.links = status.Links; next.follows(*idle) {
-			a.idle.confirm(*idle, next.asked)
+			w.idle.confirm(*idle, next.asked)
 			return idle.copies, status, nil
 		}
 	}
-	if next.copies, status, err = a.readStates(ctx, node, client); err != nil {
+	if next.copies, status, err = w.readStates(ctx, node, client); err != nil {
 		return nil, status, err
 	}
 	next.links = status.Links
-	return a.idle.record(time.Now(), next), status, nil
+	return w.idle.record(time.Now(), next), status, nil
 }
 
 // readStates makes a full reading, and corrects it as ephemeral.go and snapshots.go say.
-func (a *worker) readStates(ctx context.Context, node engineconn.KV, client *kv.Client) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
-	if status, err = a.replications.Status(ctx); err != nil {
+func (w *worker) readStates(ctx context.Context, node engineconn.KV, client *kv.Client) (copies map[uint16]kv.VBucketInfo, status dcp.Status, err error) {
+	if status, err = w.replications.Status(ctx); err != nil {
 		return nil, status, err
 	}
-	reading := a.snapshots.begin(client, status)
+	reading := w.snapshots.begin(client, status)
 	if copies, err = node.VBucketStates(ctx); err != nil {
 		return nil, status, err
 	}
-	if err := a.ephemeral.correct(ctx, client, copies); err != nil {
+	if err := w.ephemeral.correct(ctx, client, copies); err != nil {
 		return nil, status, err
 	}
-	if status, err = a.replications.Status(ctx); err != nil {
+	if status, err = w.replications.Status(ctx); err != nil {
 		return nil, status, err
 	}
-	a.snapshots.finish(reading, copies, status)
+	w.snapshots.finish(reading, copies, status)
 	return copies, status, nil
 }
 
 // confirms reports whether the engine's copies still have the states and seqnos of a reading. If the engine can't list them, the full reading
 // that follows reports any error.
-func (a *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
-	listed, err := a.seqnos.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
+func (w *worker) confirms(ctx context.Context, client *kv.Client, r *reading) bool {
+	listed, err := w.seqnos.list(ctx, client, mcbp.VBucketActive, mcbp.VBucketReplica)
 	return err == nil && slices.Equal(listed[0], r.seqnos.active) && slices.Equal(listed[1], r.seqnos.replica)
 }
 

@@ -17,61 +17,61 @@ import (
 )
 
 // read executes a command that changes nothing.
-func (a *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
-	if timeout := a.Limit(r); timeout > 0 {
+func (w *worker) read(ctx context.Context, r workercmd.Command) (any, error) {
+	if timeout := w.Limit(r); timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
 	switch r := r.(type) {
 	case workercmd.ReadSeqno:
-		node, err := a.admitted(ctx)
+		node, err := w.moveConnector(ctx)
 		if err != nil {
 			return workercmd.Seqnos{}, err
 		}
 		info, err := node.VBucketSeqno(ctx, r.VB)
 		return workercmd.Seqnos{High: info.High, Persisted: info.Persisted}, err
 	case workercmd.ReadBackfill:
-		connection := dcp.ConnectionName(a.node, r.Consumer, a.bucket, int(r.VB)%a.Connections)
-		estimate, err := a.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
+		connection := dcp.ConnectionName(w.node, r.Consumer, w.bucket, int(r.VB)%w.Connections)
+		estimate, err := w.nodes.main.TakeoverEstimate(ctx, r.VB, connection)
 		return workercmd.Backfill{Status: estimate.Status, Items: estimate.Items}, err
 	case workercmd.AwaitPersisted:
 		// No deadline, because engines decide how long to wait and the move watches the progress. The wait ends with the
 		// connection or the worker.
-		err := a.nodes.persistence.wait(ctx, r.VB, r.Seqno)
+		err := w.nodes.persistence.wait(ctx, r.VB, r.Seqno)
 		if errors.Is(err, mcbp.StatusTemporaryFailure) {
 			return workercmd.Persisted{Again: true}, nil
 		} else if err == nil {
-			if err := a.noteBuilt(ctx, r.VB, r.Seqno); err != nil { // the next poll reads the copy too
-				a.log.Debug("new_copy_not_read", "vb", r.VB, "err", err)
+			if err := w.noteBuilt(ctx, r.VB, r.Seqno); err != nil { // the next poll reads the copy too
+				w.log.Debug("new_copy_not_read", "vb", r.VB, "err", err)
 			}
 		}
 		return workercmd.Persisted{}, err
 	case workercmd.ReadDownload:
-		return a.readDownload(ctx, r.VB)
+		return w.readDownload(ctx, r.VB)
 	case workercmd.ReadDigest:
-		return a.readDigest(ctx, r)
+		return w.readDigest(ctx, r)
 	case workercmd.ReadHistory:
-		return a.readHistory(ctx, r)
+		return w.readHistory(ctx, r)
 	case workercmd.ReadReplication:
-		status, err := a.replications.Status(ctx)
-		return replicationOf(status, r.VB, int(r.VB)%a.Connections), err
+		status, err := w.replications.Status(ctx)
+		return replicationOf(status, r.VB, int(r.VB)%w.Connections), err
 	case workercmd.Query:
-		return a.query(ctx, r.Items)
+		return w.query(ctx, r.Items)
 	case workercmd.EndReplications:
-		return nil, a.replications.Shut(ctx)
+		return nil, w.replications.Shut(ctx)
 	case workercmd.Expel:
-		return a.expel(ctx, r)
+		return w.expel(ctx, r)
 	}
 	return nil, fmt.Errorf("%w: %T", errUnknownCommand, r)
 }
 
 // expel reads the copies' states last, when nothing changes them any more.
-func (a *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
-	if err := a.replications.Expel(ctx, r.Consumers); err != nil {
+func (w *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
+	if err := w.replications.Expel(ctx, r.Consumers); err != nil {
 		return workercmd.Expelled{}, err
 	}
-	copies, err := a.nodes.main.VBucketStates(ctx)
+	copies, err := w.nodes.main.VBucketStates(ctx)
 	answer := workercmd.Expelled{}
 	for _, vb := range slices.Sorted(maps.Keys(copies)) {
 		if copies[vb].State == mcbp.VBucketDead {
@@ -82,8 +82,8 @@ func (a *worker) expel(ctx context.Context, r workercmd.Expel) (any, error) {
 }
 
 // readHistory reads the log first, so that the seqnos belong to this log or a newer one.
-func (a *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
-	node, load, err := a.nodes.main.Pin(ctx)
+func (w *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any, error) {
+	node, incarnation, err := w.nodes.main.Pin(ctx)
 	if err != nil {
 		return workercmd.History{}, err
 	}
@@ -95,17 +95,17 @@ func (a *worker) readHistory(ctx context.Context, r workercmd.ReadHistory) (any,
 	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines return this for a dead copy
 		err = nil
 	}
-	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared, Load: load}, err
+	return workercmd.History{Entries: entries, High: now.High, HighPrepared: now.HighPrepared, Load: incarnation}, err
 }
 
-func (a *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, error) {
+func (w *worker) readDigest(ctx context.Context, r workercmd.ReadDigest) (any, error) {
 	if r.Data {
-		answer, err := digestOfCopy(ctx, a.nodes.main, r.VB)
+		answer, err := digestOfCopy(ctx, w.nodes.main, r.VB)
 		if !engineconn.NotOffered(err) && !errors.Is(err, errNoDigest) {
 			return answer, err
 		}
 	}
-	info, err := a.nodes.main.VBucketSeqno(ctx, r.VB)
+	info, err := w.nodes.main.VBucketSeqno(ctx, r.VB)
 	return workercmd.Digest{High: info.High, UUID: info.UUID, Inside: info.SnapshotEnd > info.High}, err
 }
 

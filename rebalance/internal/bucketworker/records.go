@@ -24,7 +24,7 @@ type Record struct {
 func (p *Pool) Records(ctx context.Context, flights bool) []Record {
 	var records []Record
 	var handles []Replications
-	p.each(func(at place, handle Replications) {
+	p.each(func(at bucketOnNode, handle Replications) {
 		records, handles = append(records, Record{Bucket: at.bucket, Node: at.node}), append(handles, handle)
 	})
 	if limit := p.Limits.Query; limit > 0 {

@@ -12,7 +12,7 @@ import (
 
 // A replica is only complete at the end of a snapshot, and its engine doesn't say where the last whole snapshot in memory ended. So by one reading, a
 // replica inside a snapshot is only as complete as its disk, which may be many seconds behind. The previous reading proves more, if it was made on the
-// same connection, and so of the same load, and no command since may have deleted the copy or rolled it back:
+// same connection, and so of the same incarnation, and no command since may have deleted the copy or rolled it back:
 //
 //  1. The replica is still complete where it was then.
 //  2. It is complete at the end of the snapshot that it was receiving then, if it has reached that seqno on the same stream. A new stream replaces

@@ -23,15 +23,15 @@ type replicaReader struct {
 
 // read returns the complete seqno of a replica whose disk is complete at 2. end is 0 outside a snapshot.
 func (r *replicaReader) read(high, end uint64) uint64 {
-	reading, is := r.begin(r.client, r.status), kv.VBucketInfo{UUID: r.uuid, HighSeqno: high, SnapshotEnd: end, CompleteSeqno: high}
+	reading, info := r.begin(r.client, r.status), kv.VBucketInfo{UUID: r.uuid, HighSeqno: high, SnapshotEnd: end, CompleteSeqno: high}
 	if end > 0 {
-		is.CompleteSeqno = 2
+		info.CompleteSeqno = 2
 	}
 	if f := r.meanwhile; f != nil {
 		r.meanwhile = nil
 		f()
 	}
-	copies := map[uint16]kv.VBucketInfo{7: is}
+	copies := map[uint16]kv.VBucketInfo{7: info}
 	r.finish(reading, copies, r.status)
 	return copies[7].CompleteSeqno
 }

@@ -19,18 +19,18 @@ import (
 // openStreams is the janitor's second phase. Vbuckets whose streams crash connections are in quarantine: their streams are requested, but
 // not waited for. A vbucket that would be rolled back is requested at once, because the refusal makes the janitor compare the copies again.
 // Rollbacks are never deferred, since the comparison could be out of date by then.
-func (a *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
+func (w *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error {
 	if !r.Resume {
-		return a.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
+		return w.replications.RollBack(ctx, r.Epoch, r.Owner, r.Streams)
 	}
-	status, err := a.replications.Status(ctx)
+	status, err := w.replications.Status(ctx)
 	if err != nil {
 		return err
 	}
 	for _, link := range status.Links {
 		if errors.Is(link.LastError, mcbp.StatusTemporaryFailure) { // the repair has just admitted clients, for which the link is waiting
-			a.replications.Returned(link.Producer)
-			a.replications.Returned(a.node)
+			w.replications.Returned(link.Producer)
+			w.replications.Returned(w.node)
 		}
 	}
 	now, quarantined := map[uint16]string{}, map[uint16]string{}
@@ -49,32 +49,32 @@ func (a *worker) openStreams(ctx context.Context, r workercmd.OpenStreams) error
 		waiting, cancel = context.WithTimeout(ctx, r.Patience)
 		defer cancel()
 	}
-	err = a.resume(waiting, r, now)
+	err = w.resume(waiting, r, now)
 	if waiting.Err() != nil && ctx.Err() == nil {
 		err = nil
 	}
 	if err != nil || len(quarantined) == 0 {
 		return err
 	}
-	return a.replications.ResumeLater(ctx, r.Epoch, quarantined)
+	return w.replications.ResumeLater(ctx, r.Epoch, quarantined)
 }
 
 // resume opens streams, within the command's ConnectTimeout. Streams that have a connection by then are still waited for: if they were left
 // to the background, the next epoch would reset a connection that is only slow.
-func (a *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
+func (w *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams map[uint16]string) error {
 	if r.ConnectTimeout == 0 {
-		return a.replications.Resume(ctx, r.Epoch, r.Owner, streams)
+		return w.replications.Resume(ctx, r.Epoch, r.Owner, streams)
 	}
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	unconnected := make(chan map[uint16]error, 1)
 	defer time.AfterFunc(r.ConnectTimeout, func() {
-		if failed := a.unconnected(waiting, streams); len(failed) > 0 {
+		if failed := w.unconnectedErrors(waiting, streams); len(failed) > 0 {
 			unconnected <- failed
 			cancel()
 		}
 	}).Stop()
-	err := a.replications.Resume(waiting, r.Epoch, r.Owner, streams)
+	err := w.replications.Resume(waiting, r.Epoch, r.Owner, streams)
 	if err == nil || waiting.Err() == nil || ctx.Err() != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (a *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 	failed, others := <-unconnected, maps.Clone(streams)
 	maps.DeleteFunc(others, func(vb uint16, _ string) bool { return failed[vb] != nil })
 	var more *dcp.ApplyError
-	if err := a.replications.Resume(ctx, r.Epoch, r.Owner, others); errors.As(err, &more) {
+	if err := w.replications.Resume(ctx, r.Epoch, r.Owner, others); errors.As(err, &more) {
 		maps.Copy(failed, more.ByVB)
 	} else if err != nil {
 		return err
@@ -91,9 +91,9 @@ func (a *worker) resume(ctx context.Context, r workercmd.OpenStreams, streams ma
 	return &dcp.ApplyError{ByVB: failed}
 }
 
-// unconnected returns an error for each stream from a producer to which no connection is up.
-func (a *worker) unconnected(ctx context.Context, streams map[uint16]string) map[uint16]error {
-	status, err := a.replications.Status(ctx)
+// unconnectedErrors returns an error for each stream from a producer to which no connection is up.
+func (w *worker) unconnectedErrors(ctx context.Context, streams map[uint16]string) map[uint16]error {
+	status, err := w.replications.Status(ctx)
 	if err != nil {
 		return nil // the call to Resume fails for the same reason
 	}
@@ -105,7 +105,7 @@ func (a *worker) unconnected(ctx context.Context, streams map[uint16]string) map
 		for vb, producer := range streams {
 			if producer == link.Producer {
 				failed[vb] = &dcp.ReplicationError{
-					Producer: producer, Consumer: a.node, Conn: link.Conn, Err: &dcp.NotConnectedError{Err: cmp.Or(link.LastError, dcp.ErrDeadline)},
+					Producer: producer, Consumer: w.node, Conn: link.Conn, Err: &dcp.NotConnectedError{Err: cmp.Or(link.LastError, dcp.ErrDeadline)},
 				}
 			}
 		}
@@ -121,30 +121,30 @@ const (
 
 // endStreams closes the connections first, because closing a stream needs both nodes and a failed-over producer may not respond. Streams
 // that a live producer has restored meanwhile are closed properly.
-func (a *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, a.Limit(r))
+func (w *worker) endStreams(ctx, fence context.Context, r workercmd.EndStreams) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, w.Limit(r))
 	defer cancel()
 	ctx, done := until(ctx, fence)
 	defer done()
 	for range closeAttempts {
-		if err = a.tryEndStreams(ctx, r); err == nil || ctx.Err() != nil {
+		if err = w.tryEndStreams(ctx, r); err == nil || ctx.Err() != nil {
 			break
 		}
 	}
 	return err
 }
 
-func (a *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) error {
+func (w *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) error {
 	from := func(producer string) bool { return slices.Contains(r.Producers, producer) }
-	status, err := a.replications.Status(ctx)
+	status, err := w.replications.Status(ctx)
 	if err != nil {
 		return err
 	}
 	links := slices.DeleteFunc(status.Links, func(l dcp.ReplicationStatus) bool { return !from(l.Producer) })
-	if err := a.breakLinks(ctx, links); err != nil {
+	if err := w.breakLinks(ctx, links); err != nil {
 		return err
 	}
-	if status, err = a.replications.Status(ctx); err != nil {
+	if status, err = w.replications.Status(ctx); err != nil {
 		return err
 	}
 	retain := liveStreams(status)
@@ -152,16 +152,16 @@ func (a *worker) tryEndStreams(ctx context.Context, r workercmd.EndStreams) erro
 	maps.DeleteFunc(retain, func(_ uint16, producer string) bool { return from(producer) })
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	return a.replications.Retain(ctx, r.Epoch, r.Owner, retain)
+	return w.replications.Retain(ctx, r.Epoch, r.Owner, retain)
 }
 
 // breakLinks closes the connections of replications. When it returns, the producers get no more acknowledgements over them.
-func (a *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) error {
+func (w *worker) breakLinks(ctx context.Context, links []dcp.ReplicationStatus) error {
 	var group errgroup.Group
 	for _, l := range links {
 		group.Go(func() error {
-			if err := a.breakLink(ctx, l); err != nil {
-				return fmt.Errorf("closing the connection of replication %s→%s/%d: %w", l.Producer, a.node, l.Conn, err)
+			if err := w.breakLink(ctx, l); err != nil {
+				return fmt.Errorf("closing the connection of replication %s→%s/%d: %w", l.Producer, w.node, l.Conn, err)
 			}
 			return nil
 		})
@@ -174,23 +174,23 @@ const confirmTimeout = time.Second
 
 // breakLink doesn't insist on that confirmation, because it needs a new DCP connection, and those may hang while the engine answers everything
 // else. Without it, the engine may still apply frames that it has received. But it can't acknowledge them, so no durable write depends on them.
-func (a *worker) breakLink(ctx context.Context, l dcp.ReplicationStatus) error {
+func (w *worker) breakLink(ctx context.Context, l dcp.ReplicationStatus) error {
 	for {
 		waiting, cancel := context.WithTimeout(ctx, confirmTimeout)
-		err := a.replications.Fence(waiting, uint16(l.Conn), l.Producer) // any vbucket on that connection will do
+		err := w.replications.Fence(waiting, uint16(l.Conn), l.Producer) // any vbucket on that connection will do
 		unconfirmed := err != nil && waiting.Err() != nil && ctx.Err() == nil
 		cancel()
 		if !unconfirmed {
 			return err
 		}
-		status, err := a.replications.Status(ctx)
+		status, err := w.replications.Status(ctx)
 		if err != nil {
 			return err
 		}
 		if !slices.ContainsFunc(status.Links, func(now dcp.ReplicationStatus) bool {
 			return now.Producer == l.Producer && now.Conn == l.Conn && (now.State == "up" || now.State == "stopping")
 		}) {
-			a.log.Warn("end_of_streams_unconfirmed", "producer", l.Producer)
+			w.log.Warn("end_of_streams_unconfirmed", "producer", l.Producer)
 			return nil
 		}
 	}

@@ -39,46 +39,46 @@ type nodeConnections struct {
 
 // run executes a command. When fence ends, the next part of the command does not start. Requests already sent to the node are not
 // cancelled, because it may still act on them.
-func (a *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
+func (w *worker) run(ctx, fence context.Context, command workercmd.Change) (answer any, err error) {
 	if fence.Err() != nil {
 		return nil, context.Cause(fence)
 	}
-	defer a.idle.command()()
+	defer w.idle.noteCommand()()
 	if vbs := resetBy(command); len(vbs) > 0 {
-		ended := a.snapshots.reset(vbs...)
+		ended := w.snapshots.reset(vbs...)
 		defer func() { ended(err) }()
 	}
 	if r, ok := command.(workercmd.DownloadFiles); ok {
-		return a.downloadFiles(ctx, fence, r)
+		return w.downloadFiles(ctx, fence, r)
 	}
-	return nil, a.change(ctx, fence, command)
+	return nil, w.change(ctx, fence, command)
 }
 
 // change executes a command whose only answer is success or failure.
-func (a *worker) change(ctx, fence context.Context, command workercmd.Change) error {
+func (w *worker) change(ctx, fence context.Context, command workercmd.Change) error {
 	switch r := command.(type) {
 	case workercmd.SetState:
-		return a.setState(ctx, fence, a.admitted, workercmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
+		return w.setState(ctx, fence, w.moveConnector, workercmd.CopyState{VB: r.VB, State: r.State, Topology: r.Topology})
 	case workercmd.SetStream:
-		return ofVBucket(a.replications.Resume(ctx, r.Epoch, r.Owner, map[uint16]string{r.VB: r.Producer}), r.VB)
+		return ofVBucket(w.replications.Resume(ctx, r.Epoch, r.Owner, map[uint16]string{r.VB: r.Producer}), r.VB)
 	case workercmd.Takeover:
-		return ofVBucket(a.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
+		return ofVBucket(w.replications.Takeover(ctx, r.Epoch, r.Owner, r.VB, r.Producer), r.VB)
 	case workercmd.DeleteCopy:
-		return a.deleteCopy(ctx, fence, a.admitted, r.VB)
+		return w.deleteCopy(ctx, fence, w.moveConnector, r.VB)
 	case workercmd.ReleaseFiles:
-		return a.releaseFiles(ctx, fence, r)
+		return w.releaseFiles(ctx, fence, r)
 	case workercmd.LoadFiles:
-		return a.loadFiles(ctx, fence, r)
+		return w.loadFiles(ctx, fence, r)
 	case workercmd.ApplyStates:
-		return a.applyStates(ctx, fence, r)
+		return w.applyStates(ctx, fence, r)
 	case workercmd.EndStreams:
-		return a.endStreams(ctx, fence, r)
+		return w.endStreams(ctx, fence, r)
 	case workercmd.OpenStreams:
-		return a.openStreams(ctx, r)
+		return w.openStreams(ctx, r)
 	case workercmd.EnableTraffic:
-		return a.admit(ctx, fence, r)
+		return w.admit(ctx, fence, r)
 	case workercmd.Release:
-		return a.replications.Release(ctx, r.Epoch, r.Owner)
+		return w.replications.Release(ctx, r.Epoch, r.Owner)
 	}
 	return fmt.Errorf("%w: %T", errUnknownCommand, command)
 }
@@ -120,13 +120,13 @@ func sendFenced(ctx, fence context.Context, connect connector, timeout time.Dura
 	return f(ctx, node)
 }
 
-func (a *worker) setState(ctx, fence context.Context, connect connector, s workercmd.CopyState) error {
-	err := sendFenced(ctx, fence, connect, a.Limits.State, func(ctx context.Context, node engineconn.KV) error {
+func (w *worker) setState(ctx, fence context.Context, connect connector, s workercmd.CopyState) error {
+	err := sendFenced(ctx, fence, connect, w.Limits.State, func(ctx context.Context, node engineconn.KV) error {
 		return node.SetVBucket(ctx, s.VB, s.State, s.Topology)
 	})
 	if err == nil {
-		a.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
-		a.StateSet(a.bucket, a.node, s)
+		w.log.Debug("agent_state_set", "vb", s.VB, "state", s.State)
+		w.StateSet(w.bucket, w.node, s)
 	}
 	if errors.Is(err, mcbp.StatusKeyExists) { // see loadFiles
 		return fmt.Errorf("an interrupted file copy blocks the vbucket; restart the node's engine: %w", err)
@@ -135,8 +135,8 @@ func (a *worker) setState(ctx, fence context.Context, connect connector, s worke
 }
 
 // deleteCopy never deletes an active copy, no matter who asks.
-func (a *worker) deleteCopy(ctx, fence context.Context, connect connector, vb uint16) error {
-	err := sendFenced(ctx, fence, connect, a.Limits.State, func(ctx context.Context, node engineconn.KV) error {
+func (w *worker) deleteCopy(ctx, fence context.Context, connect connector, vb uint16) error {
+	err := sendFenced(ctx, fence, connect, w.Limits.State, func(ctx context.Context, node engineconn.KV) error {
 		state, err := node.VBucketState(ctx, vb)
 		if err == nil && state == mcbp.VBucketActive {
 			err = &ActiveCopy{VB: vb}
@@ -150,22 +150,22 @@ func (a *worker) deleteCopy(ctx, fence context.Context, connect connector, vb ui
 		return node.DeleteVBucket(ctx, vb)
 	})
 	if err == nil {
-		a.log.Debug("agent_copy_deleted", "vb", vb)
+		w.log.Debug("agent_copy_deleted", "vb", vb)
 	}
 	return err
 }
 
 // applyStates is the janitor's first phase. It tries all states and returns the failures.
-func (a *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates) error {
-	if err := a.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
+func (w *worker) applyStates(ctx, fence context.Context, r workercmd.ApplyStates) error {
+	if err := w.replications.Retain(ctx, r.Epoch, r.Owner, r.Retain); err != nil {
 		return err
 	}
-	node := a.named(r.Token)
-	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, a.setState(ctx, fence, node, s) })
+	node := w.repairConnector(r.Token)
+	err := enginecmd.EachVBucket(fence, r.States, func(s workercmd.CopyState) (uint16, error) { return s.VB, w.setState(ctx, fence, node, s) })
 	if err != nil {
 		return err
 	}
-	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, a.deleteCopy(ctx, fence, node, vb) })
+	return enginecmd.EachVBucket(fence, r.Delete, func(vb uint16) (uint16, error) { return vb, w.deleteCopy(ctx, fence, node, vb) })
 }
 
 // ActiveCopy refuses to delete a copy because it is active.

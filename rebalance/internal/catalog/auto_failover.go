@@ -16,7 +16,7 @@ type CommandedAutoFailover struct {
 }
 
 // KeepAutoFailover returns the stored document for settings from a command.
-func KeepAutoFailover(s store.Store) *Kept[CommandedAutoFailover] {
+func KeepAutoFailover(s store.Store) *Cached[CommandedAutoFailover] {
 	return Keep[CommandedAutoFailover](s, "auto_failover")
 }
 
@@ -47,27 +47,27 @@ type PendingRebuild struct {
 
 // A long incident keeps only its first and last steps.
 const (
-	keptIncidents = 10
-	keptSteps     = 20
+	maxIncidents = 10
+	maxSteps     = 20
 )
 
 // ByTime orders steps by time. Only use it for steps that were recorded by the same manager.
 func ByTime(a, b cluster.IncidentStep) int { return a.At.Compare(b.At) }
 
-// AddStep appends a step to an incident, whatever its time, because another clock may have dated the earlier steps.
+// AddStep appends a step to an incident, regardless of its time, because another clock may have dated the earlier steps.
 // It changes no slice in place, because documents share them.
 func (h *Healing) AddStep(incident int, at time.Time, text string) {
 	h.Incidents = slices.Clone(h.Incidents)
 	steps := append(slices.Clone(h.Incidents[incident].Steps), cluster.IncidentStep{At: at.UTC().Round(0), Text: text})
-	if len(steps) > keptSteps {
-		steps = slices.Delete(steps, keptSteps/2, keptSteps/2+1)
+	if len(steps) > maxSteps {
+		steps = slices.Delete(steps, maxSteps/2, maxSteps/2+1)
 	}
 	h.Incidents[incident].Steps = steps
 }
 
 // Begin adds an incident, and returns its index.
 func (h *Healing) Begin(nodes []string) int {
-	h.Incidents = append(slices.Clone(h.Incidents[max(0, len(h.Incidents)-keptIncidents+1):]), cluster.Incident{Nodes: nodes})
+	h.Incidents = append(slices.Clone(h.Incidents[max(0, len(h.Incidents)-maxIncidents+1):]), cluster.Incident{Nodes: nodes})
 	return len(h.Incidents) - 1
 }
 

@@ -10,28 +10,28 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// restoreKeptFor limits how long a restore can be repeated. After that, the cluster's documents were probably written by applications.
-const restoreKeptFor = 7 * 24 * time.Hour
+// restoreRetention limits how long a restore can be repeated. After that, the cluster's documents were probably written by applications.
+const restoreRetention = 7 * 24 * time.Hour
 
 // UnfinishedRestore returns the mark of an unfinished restore, unless it has expired.
 func (d *ClusterDocument) UnfinishedRestore(now time.Time) (mark cluster.Restoring) {
-	if now.Sub(d.RestoreBegan) < restoreKeptFor {
+	if now.Sub(d.RestoreBegan) < restoreRetention {
 		mark = cluster.Restoring{From: d.Restoring.From, Folder: d.Restoring.Folder, Buckets: slices.Clone(d.Restoring.Buckets)}
 	}
 	return mark
 }
 
 // RecordBackup records an attempt to back up the bucket with a UUID, and forgets the buckets that are not among docs.
-func (t *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
-	return t.Change(ctx, func(doc *ClusterDocument) error {
-		is, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()
+func (ms *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid string, attempt cluster.BackupAttempt) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
+		status, now := cluster.BackupStatus{Completed: doc.Backups[uuid].Completed, Error: attempt.Error}, time.Now().UTC()
 		if attempt.Complete != "" {
-			is.Completed = now
+			status.Completed = now
 		}
 		if attempt.Error != "" {
-			is.Failed = now
+			status.Failed = now
 		}
-		all := map[string]cluster.BackupStatus{uuid: is}
+		all := map[string]cluster.BackupStatus{uuid: status}
 		for _, other := range docs {
 			if was, ok := doc.Backups[other.UUID]; ok && other.UUID != uuid {
 				all[other.UUID] = was
@@ -43,14 +43,14 @@ func (t *Members) RecordBackup(ctx context.Context, docs []store.BucketDoc, uuid
 }
 
 // ForgetBackups drops the backup status of the buckets that are not among docs.
-func (t *Members) ForgetBackups(ctx context.Context, docs []store.BucketDoc) error {
+func (ms *Members) ForgetBackups(ctx context.Context, docs []store.BucketDoc) error {
 	gone := func(uuid string) bool {
 		return !slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.UUID == uuid })
 	}
-	if !slices.ContainsFunc(slices.Sorted(maps.Keys(t.Latest().Backups)), gone) {
+	if !slices.ContainsFunc(slices.Sorted(maps.Keys(ms.Latest().Backups)), gone) {
 		return nil
 	}
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		doc.Backups = maps.Clone(doc.Backups)
 		maps.DeleteFunc(doc.Backups, func(uuid string, _ cluster.BackupStatus) bool { return gone(uuid) })
 		return nil

@@ -43,8 +43,8 @@ type ClusterDocument struct {
 	FormerEngines []FormerEngine        `json:"former_engines,omitempty"`
 	OldStreams    map[string]OldStreams `json:"old_streams,omitempty"`
 	// Throttle is nil unless a command has set one.
-	Throttle *KeptThrottle `json:"throttle,omitempty"`
-	Healing  Healing       `json:"healing,omitzero"`
+	Throttle *StoredThrottle `json:"throttle,omitempty"`
+	Healing  Healing         `json:"healing,omitzero"`
 	// Saved says where diverged changes were saved recently, newest first.
 	Saved []cluster.SavedChanges `json:"saved,omitempty"`
 	// Backups are keyed by bucket UUID, because the backups of a deleted bucket don't cover a new one with its name.
@@ -110,9 +110,9 @@ func (d *ClusterDocument) clone() *ClusterDocument {
 }
 
 // Read returns the document and its revision. Without one it returns an empty document and revision 0.
-func (t *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
+func (ms *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint64, err error) {
 	doc = &ClusterDocument{Schema: clusterSchema}
-	if revision, err = ReadJSON(ctx, t.store, ClusterKey, doc); err != nil {
+	if revision, err = ReadJSON(ctx, ms.store, ClusterKey, doc); err != nil {
 		return doc, 0, IgnoreNotFound(err)
 	}
 	if doc.Schema != clusterSchema {
@@ -123,9 +123,9 @@ func (t *Members) Read(ctx context.Context) (doc *ClusterDocument, revision uint
 
 // Change edits the document. If it is changed concurrently, edit is called again with the newer one. If edit fails, nothing changes.
 // The directory is updated to match.
-func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
+func (ms *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) error) error {
 	for {
-		doc, revision, err := t.Read(ctx)
+		doc, revision, err := ms.Read(ctx)
 		if err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) er
 			return err
 		}
 		if revision == 0 || !reflect.DeepEqual(doc, edited) {
-			revision, err = WriteJSON(ctx, t.store, ClusterKey, edited, revision)
+			revision, err = WriteJSON(ctx, ms.store, ClusterKey, edited, revision)
 			if errors.Is(err, store.ErrConflict) {
 				continue
 			}
@@ -142,13 +142,13 @@ func (t *Members) Change(ctx context.Context, edit func(doc *ClusterDocument) er
 				return err
 			}
 		}
-		t.Follow(edited, revision)
+		ms.Follow(edited, revision)
 		return nil
 	}
 }
 
-// KeptThrottle is a throttle from a command. It applies as long as the configured throttle equals Instead.
-type KeptThrottle struct {
+// StoredThrottle is a throttle from a command. It applies as long as the configured throttle equals Instead.
+type StoredThrottle struct {
 	cluster.Throttle
 
 	Instead cluster.Throttle `json:"instead"`
@@ -156,20 +156,20 @@ type KeptThrottle struct {
 
 // The cluster document records the location of saved changes for a limited time. The files stay until somebody deletes them.
 const (
-	savedKeptFor = 7 * 24 * time.Hour
-	keptSaved    = 100
+	savedRetention = 7 * 24 * time.Hour
+	maxSaved       = 100
 )
 
 // RecentlySaved returns the entries of Saved that are recent enough to show.
 func (d *ClusterDocument) RecentlySaved(now time.Time) []cluster.SavedChanges {
-	return slices.DeleteFunc(slices.Clone(d.Saved), func(s cluster.SavedChanges) bool { return now.Sub(s.At) > savedKeptFor })
+	return slices.DeleteFunc(slices.Clone(d.Saved), func(s cluster.SavedChanges) bool { return now.Sub(s.At) > savedRetention })
 }
 
 // RecordSaved records where diverged changes were saved.
-func (t *Members) RecordSaved(ctx context.Context, saved cluster.SavedChanges) error {
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+func (ms *Members) RecordSaved(ctx context.Context, saved cluster.SavedChanges) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		doc.Saved = slices.Insert(doc.RecentlySaved(saved.At), 0, saved)
-		doc.Saved = doc.Saved[:min(len(doc.Saved), keptSaved)]
+		doc.Saved = doc.Saved[:min(len(doc.Saved), maxSaved)]
 		return nil
 	})
 }

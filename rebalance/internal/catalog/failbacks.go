@@ -50,7 +50,7 @@ func (h *Healing) EndFailbacks(ends func(Failback) bool) {
 // CountCrash records a crash, and forgets those that are more than a day older.
 func (h *Healing) CountCrash(node string, at time.Time) {
 	h.Crashes = slices.DeleteFunc(slices.Clone(h.Crashes), func(p pastFailover) bool { return at.Sub(p.At) > 24*time.Hour })
-	h.Crashes = append(h.Crashes[max(0, len(h.Crashes)-keptFailovers+1):], pastFailover{node, at.UTC().Round(0)})
+	h.Crashes = append(h.Crashes[max(0, len(h.Crashes)-maxFailovers+1):], pastFailover{node, at.UTC().Round(0)})
 }
 
 // CrashesOf counts the recorded crashes of a node.

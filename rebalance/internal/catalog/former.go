@@ -8,7 +8,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// The limits for former agents, and likewise for former engines. Addresses that stay silent for good would otherwise pile up.
+// The limits for former agents, and likewise for former engines. Addresses that stay silent permanently would otherwise pile up.
 const maxFormersPerNode, maxFormers = 4, 256
 
 // FormerAgent is an agent that may not have been notified yet that its node no longer uses it.
@@ -31,11 +31,11 @@ type OldStreams struct {
 }
 
 // SetAgent records that a node's agent was replaced or removed.
-func (d *ClusterDocument) SetAgent(node, was, is string) {
-	if was == is {
+func (d *ClusterDocument) SetAgent(node, was, current string) {
+	if was == current {
 		return
 	}
-	others := slices.DeleteFunc(slices.Clone(d.FormerAgents), func(f FormerAgent) bool { return f == FormerAgent{node, is} })
+	others := slices.DeleteFunc(slices.Clone(d.FormerAgents), func(f FormerAgent) bool { return f == FormerAgent{node, current} })
 	if was != "" {
 		others = appendLimited(others, FormerAgent{node, was}, func(f FormerAgent) bool { return f.Node == node })
 	}

@@ -36,11 +36,11 @@ func (l Leaving) From(bucket string, servers []string) []string {
 }
 
 // SetLeaving replaces the record, and cancels the automatic return of its nodes.
-func (t *Members) SetLeaving(ctx context.Context, next Leaving) error {
+func (ms *Members) SetLeaving(ctx context.Context, next Leaving) error {
 	if len(next.Nodes) == 0 {
-		return t.EndLeaving(ctx, t.Latest().Healing.Leaving.Rebalance)
+		return ms.EndLeaving(ctx, ms.Latest().Healing.Leaving.Rebalance)
 	}
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		doc.Healing.Leaving = next
 		for _, name := range next.Nodes {
 			doc.Healing.EndReturn(name)
@@ -50,11 +50,11 @@ func (t *Members) SetLeaving(ctx context.Context, next Leaving) error {
 }
 
 // EndLeaving deletes the record, unless it belongs to another rebalance.
-func (t *Members) EndLeaving(ctx context.Context, rebalance string) error {
-	if t.Latest().Healing.Leaving.Rebalance == "" {
+func (ms *Members) EndLeaving(ctx context.Context, rebalance string) error {
+	if ms.Latest().Healing.Leaving.Rebalance == "" {
 		return nil
 	}
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		if doc.Healing.Leaving.Rebalance == rebalance {
 			doc.Healing.Leaving = Leaving{}
 		}

@@ -51,41 +51,41 @@ type triedNode struct {
 
 // NewMembers returns a directory with the nodes of a configuration.
 func NewMembers(c cluster.Config) *Members {
-	t := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}, tried: map[string]triedNode{}}
-	t.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
+	ms := &Members{store: c.Store, log: c.Log, keepRemoved: c.KeepRemoved, Changed: func() {}, tried: map[string]triedNode{}}
+	ms.SetAccess(func(node cluster.Node) kv.Endpoint { return settings.Endpoint(&c, node) })
 	for _, node := range c.Nodes {
-		t.list = append(t.list, cluster.Member{Node: node, Membership: cluster.Active})
+		ms.list = append(ms.list, cluster.Member{Node: node, Membership: cluster.Active})
 	}
-	return t
+	return ms
 }
 
 // SetAccess changes how nodes are reached, from the next connection on.
-func (t *Members) SetAccess(access func(cluster.Node) kv.Endpoint) { t.access.Store(&access) }
+func (ms *Members) SetAccess(access func(cluster.Node) kv.Endpoint) { ms.access.Store(&access) }
 
 // EndpointOf returns the endpoint of a node, which need not be a member.
-func (t *Members) EndpointOf(node cluster.Node) kv.Endpoint { return (*t.access.Load())(node) }
+func (ms *Members) EndpointOf(node cluster.Node) kv.Endpoint { return (*ms.access.Load())(node) }
 
 // Check refuses a node that could never be connected to, or lacks an agent that it needs.
-func (t *Members) Check(node cluster.Node) error {
-	if err := t.checkAgent(node); err != nil {
+func (ms *Members) Check(node cluster.Node) error {
+	if err := ms.checkAgent(node); err != nil {
 		return err
 	}
-	return t.checkEndpoint(node)
+	return ms.checkEndpoint(node)
 }
 
 // checkAgent refuses a node without an agent if another manager may take over the store.
-func (t *Members) checkAgent(node cluster.Node) error {
-	if _, leased := t.store.(store.Leased); leased && node.Agent == "" {
+func (ms *Members) checkAgent(node cluster.Node) error {
+	if _, leased := ms.store.(store.Leased); leased && node.Agent == "" {
 		return settings.NoAgent(node.Name)
 	}
 	return nil
 }
 
-func (t *Members) checkEndpoint(node cluster.Node) error {
+func (ms *Members) checkEndpoint(node cluster.Node) error {
 	if err := settings.CheckNode(node); err != nil {
 		return err
 	}
-	endpoint := t.EndpointOf(node)
+	endpoint := ms.EndpointOf(node)
 	if err := endpoint.Validate(); err != nil {
 		return &cluster.NodeError{Node: node.Name, Err: err}
 	}
@@ -93,45 +93,45 @@ func (t *Members) checkEndpoint(node cluster.Node) error {
 }
 
 // Latest returns the cluster document as of this manager's last [Members.Change]. It must not be modified.
-func (t *Members) Latest() *ClusterDocument {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	return cmp.Or(t.latest, &ClusterDocument{})
+func (ms *Members) Latest() *ClusterDocument {
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
+	return cmp.Or(ms.latest, &ClusterDocument{})
 }
 
 // Follow updates the directory from a document, unless it has seen a newer revision.
-func (t *Members) Follow(doc *ClusterDocument, revision uint64) {
-	t.mu.Lock()
-	newer := revision > t.revision
+func (ms *Members) Follow(doc *ClusterDocument, revision uint64) {
+	ms.mu.Lock()
+	newer := revision > ms.revision
 	if newer {
-		t.list, t.latest, t.revision = slices.Clone(doc.Members), doc, revision
+		ms.list, ms.latest, ms.revision = slices.Clone(doc.Members), doc, revision
 	}
-	t.mu.Unlock()
+	ms.mu.Unlock()
 	if newer {
-		t.Changed()
+		ms.Changed()
 	}
 }
 
 // Member returns the member with that name.
-func (t *Members) Member(name string) (cluster.Member, bool) {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	i := slices.IndexFunc(t.list, func(m cluster.Member) bool { return m.Name == name })
+func (ms *Members) Member(name string) (cluster.Member, bool) {
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
+	i := slices.IndexFunc(ms.list, func(m cluster.Member) bool { return m.Name == name })
 	if i < 0 {
 		return cluster.Member{}, false
 	}
-	return t.list[i], true
+	return ms.list[i], true
 }
 
 // Get returns the node with that name.
-func (t *Members) Get(name string) (cluster.Node, bool) {
-	member, ok := t.Member(name)
+func (ms *Members) Get(name string) (cluster.Node, bool) {
+	member, ok := ms.Member(name)
 	return member.Node, ok
 }
 
 // Require is like [Members.Get], but fails with cluster.ErrUnknownNode.
-func (t *Members) Require(name string) (cluster.Node, error) {
-	node, ok := t.Get(name)
+func (ms *Members) Require(name string) (cluster.Node, error) {
+	node, ok := ms.Get(name)
 	if !ok {
 		return node, fmt.Errorf("%w %q", cluster.ErrUnknownNode, name)
 	}
@@ -139,23 +139,23 @@ func (t *Members) Require(name string) (cluster.Node, error) {
 }
 
 // All returns all nodes, in the order in which they were added.
-func (t *Members) All() []cluster.Node { return t.nodes(func(cluster.Member) bool { return true }) }
+func (ms *Members) All() []cluster.Node { return ms.nodes(func(cluster.Member) bool { return true }) }
 
 // Active returns the nodes that may hold data, in the order in which they were added.
-func (t *Members) Active() []cluster.Node {
-	return t.nodes(func(m cluster.Member) bool { return m.Membership == cluster.Active })
+func (ms *Members) Active() []cluster.Node {
+	return ms.nodes(func(m cluster.Member) bool { return m.Membership == cluster.Active })
 }
 
 // FailedOver returns the failed-over nodes, in the order in which they were added.
-func (t *Members) FailedOver() []cluster.Node {
-	return t.nodes(func(m cluster.Member) bool { return m.Membership == cluster.FailedOver })
+func (ms *Members) FailedOver() []cluster.Node {
+	return ms.nodes(func(m cluster.Member) bool { return m.Membership == cluster.FailedOver })
 }
 
 // ByMembership returns the active and the failed-over nodes at one moment. With two calls, a node could be among both, or neither.
-func (t *Members) ByMembership() (active, failedOver []cluster.Node) {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	for _, m := range t.list {
+func (ms *Members) ByMembership() (active, failedOver []cluster.Node) {
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
+	for _, m := range ms.list {
 		switch m.Membership {
 		case cluster.Active:
 			active = append(active, m.Node)
@@ -166,11 +166,11 @@ func (t *Members) ByMembership() (active, failedOver []cluster.Node) {
 	return active, failedOver
 }
 
-func (t *Members) nodes(which func(cluster.Member) bool) []cluster.Node {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
+func (ms *Members) nodes(which func(cluster.Member) bool) []cluster.Node {
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
 	var nodes []cluster.Node
-	for _, m := range t.list {
+	for _, m := range ms.list {
 		if which(m) {
 			nodes = append(nodes, m.Node)
 		}
@@ -179,10 +179,10 @@ func (t *Members) nodes(which func(cluster.Member) bool) []cluster.Node {
 }
 
 // Named looks up nodes by name. It fails if one is unknown.
-func (t *Members) Named(names []string) ([]cluster.Node, error) {
+func (ms *Members) Named(names []string) ([]cluster.Node, error) {
 	nodes := make([]cluster.Node, len(names))
 	for i, name := range names {
-		node, err := t.Require(name)
+		node, err := ms.Require(name)
 		if err != nil {
 			return nil, err
 		}
@@ -192,34 +192,34 @@ func (t *Members) Named(names []string) ([]cluster.Node, error) {
 }
 
 // AgentOf returns the address of a node's agent; ok is false if it has none.
-func (t *Members) AgentOf(name string) (addr string, ok bool) {
-	node, _, _ := t.find(name)
+func (ms *Members) AgentOf(name string) (addr string, ok bool) {
+	node, _, _ := ms.find(name)
 	return node.Agent, node.Agent != ""
 }
 
 // OwnName returns a node's real name, even if it is being tried under a temporary one.
-func (t *Members) OwnName(name string) string {
-	_, own, _ := t.find(name)
+func (ms *Members) OwnName(name string) string {
+	_, own, _ := ms.find(name)
 	return own
 }
 
 // WithAgents returns the nodes that have agents.
-func (t *Members) WithAgents() []cluster.Node {
-	return t.nodes(func(m cluster.Member) bool { return m.Agent != "" })
+func (ms *Members) WithAgents() []cluster.Node {
+	return ms.nodes(func(m cluster.Member) bool { return m.Agent != "" })
 }
 
 // AllWithAgents reports whether every active node has an agent.
-func (t *Members) AllWithAgents() bool {
-	active := t.Active()
+func (ms *Members) AllWithAgents() bool {
+	active := ms.Active()
 	return len(active) > 0 && !slices.ContainsFunc(active, func(n cluster.Node) bool { return n.Agent == "" })
 }
 
 // Directory returns the addresses at which agents reach the nodes' engines.
-func (t *Members) Directory() wire.Directory {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	d := wire.Directory{Revision: t.revision, Nodes: make([]wire.DirectoryNode, len(t.list))}
-	for i, m := range t.list {
+func (ms *Members) Directory() wire.Directory {
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
+	d := wire.Directory{Revision: ms.revision, Nodes: make([]wire.DirectoryNode, len(ms.list))}
+	for i, m := range ms.list {
 		d.Nodes[i] = wire.DirectoryNode{Name: m.Name, Addr: m.SystemAddr()}
 	}
 	return d
@@ -227,56 +227,56 @@ func (t *Members) Directory() wire.Directory {
 
 // TargetNodes returns the nodes that should hold data: those named, or all active ones if names is empty. It fails if one is
 // unknown, and with a *[NotActiveError] if one was failed over.
-func (t *Members) TargetNodes(names []string) ([]cluster.Node, error) {
+func (ms *Members) TargetNodes(names []string) ([]cluster.Node, error) {
 	if len(names) == 0 {
-		return t.Active(), nil
+		return ms.Active(), nil
 	}
 	for _, name := range names {
-		if m, ok := t.Member(name); ok && m.Membership != cluster.Active {
+		if m, ok := ms.Member(name); ok && m.Membership != cluster.Active {
 			return nil, &cluster.NotActiveError{Node: name, Membership: m.Membership}
 		}
 	}
-	return t.Named(names)
+	return ms.Named(names)
 }
 
 // Try makes a node reachable until done is called. If the node has a temporary name, own is its real one.
-func (t *Members) Try(node cluster.Node, own string) (done func()) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.tried[node.Name] = triedNode{node, own}
+func (ms *Members) Try(node cluster.Node, own string) (done func()) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.tried[node.Name] = triedNode{node, own}
 	return func() {
-		t.mu.Lock()
-		delete(t.tried, node.Name)
-		t.mu.Unlock()
-		t.Changed()
+		ms.mu.Lock()
+		delete(ms.tried, node.Name)
+		ms.mu.Unlock()
+		ms.Changed()
 	}
 }
 
 // find returns a member, or a node that is being tried.
-func (t *Members) find(name string) (node cluster.Node, own string, ok bool) {
-	if node, ok = t.Get(name); ok {
+func (ms *Members) find(name string) (node cluster.Node, own string, ok bool) {
+	if node, ok = ms.Get(name); ok {
 		return node, name, true
 	}
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	tried, ok := t.tried[name]
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
+	tried, ok := ms.tried[name]
 	return tried.Node, tried.own, ok
 }
 
 // Endpoint returns the endpoint of a member, or of a node that is being tried.
-func (t *Members) Endpoint(name string) (kv.Endpoint, bool) {
-	node, _, ok := t.find(name)
+func (ms *Members) Endpoint(name string) (kv.Endpoint, bool) {
+	node, _, ok := ms.find(name)
 	if !ok {
 		return kv.Endpoint{}, false
 	}
-	return t.EndpointOf(node), true
+	return ms.EndpointOf(node), true
 }
 
 // EndpointSource returns a function that returns a node's current endpoint, or its original one once the node has left the cluster.
-func (t *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
-	first, ok := t.Endpoint(name)
+func (ms *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
+	first, ok := ms.Endpoint(name)
 	return func() kv.Endpoint {
-		if now, ok := t.Endpoint(name); ok {
+		if now, ok := ms.Endpoint(name); ok {
 			return now
 		}
 		return first
@@ -285,8 +285,8 @@ func (t *Members) EndpointSource(name string) (func() kv.Endpoint, bool) {
 
 // RecordFailover marks the nodes as failed over, and records the failover so that it can be resumed. also is nil, or makes another change
 // in the same write.
-func (t *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest, also func(*Healing)) error {
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+func (ms *Members) RecordFailover(ctx context.Context, request cluster.FailoverRequest, also func(*Healing)) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		if also != nil {
 			also(&doc.Healing)
 		}
@@ -307,8 +307,8 @@ func (t *Members) RecordFailover(ctx context.Context, request cluster.FailoverRe
 }
 
 // AwaitedBy is [Healing.AwaitedBy] for the current members.
-func (t *Members) AwaitedBy(doc store.BucketDoc) []string {
-	return t.Latest().Healing.AwaitedBy(doc, settings.NamesOf(t.FailedOver()))
+func (ms *Members) AwaitedBy(doc store.BucketDoc) []string {
+	return ms.Latest().Healing.AwaitedBy(doc, settings.NamesOf(ms.FailedOver()))
 }
 
 // AddBack makes a member active. It withdraws the member from a failover that could not be resumed,
@@ -324,13 +324,13 @@ func (d *ClusterDocument) AddBack(i int) {
 }
 
 // MayDiscard reports whether diverged copies of any of the nodes may be deleted.
-func (t *Members) MayDiscard(nodes []string) bool {
-	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := t.Member(name); return m.DiscardDiverged })
+func (ms *Members) MayDiscard(nodes []string) bool {
+	return slices.ContainsFunc(nodes, func(name string) bool { m, _ := ms.Member(name); return m.DiscardDiverged })
 }
 
 // EndDiscard withdraws the permission to delete diverged copies, for the buckets that a rebalance has completed. others lists the remaining buckets.
-func (t *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+func (ms *Members) EndDiscard(ctx context.Context, nodes, buckets, others []string) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
 			if !m.DiscardDiverged || !slices.Contains(nodes, m.Name) {
 				continue
@@ -349,8 +349,8 @@ func (t *Members) EndDiscard(ctx context.Context, nodes, buckets, others []strin
 }
 
 // WithdrawDiscard withdraws the permission for all buckets, because the copies have changed since it was given.
-func (t *Members) WithdrawDiscard(ctx context.Context, nodes []string) error {
-	return t.Change(ctx, func(doc *ClusterDocument) error {
+func (ms *Members) WithdrawDiscard(ctx context.Context, nodes []string) error {
+	return ms.Change(ctx, func(doc *ClusterDocument) error {
 		for i, m := range doc.Members {
 			if slices.Contains(nodes, m.Name) {
 				doc.Discard(i, false)
@@ -367,8 +367,8 @@ func (d *ClusterDocument) Discard(i int, may bool) {
 }
 
 // Discarding returns the nodes whose diverged copies of a bucket may be deleted.
-func (t *Members) Discarding(ctx context.Context, bucket string) (nodes []string, err error) {
-	doc, _, err := t.Read(ctx)
+func (ms *Members) Discarding(ctx context.Context, bucket string) (nodes []string, err error) {
+	doc, _, err := ms.Read(ctx)
 	for _, m := range doc.Members { // including nodes that leave the bucket
 		if m.Membership == cluster.Active && m.DiscardDiverged && !slices.Contains(doc.Discarded, discarded{bucket, m.Name}) {
 			nodes = append(nodes, m.Name)
@@ -378,21 +378,21 @@ func (t *Members) Discarding(ctx context.Context, bucket string) (nodes []string
 }
 
 // Load merges the members of the store and of the configuration. Failed-over members stay failed over.
-func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
+func (ms *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 	docs, err := buckets.List(ctx)
 	if err != nil {
 		return err
 	}
 	var changes []string
-	configured := t.All()
-	err = t.Change(ctx, func(doc *ClusterDocument) error {
+	configured := ms.All()
+	err = ms.Change(ctx, func(doc *ClusterDocument) error {
 		changes = nil
 		for _, member := range doc.Members {
-			if err := t.checkEndpoint(member.Node); err != nil {
+			if err := ms.checkEndpoint(member.Node); err != nil {
 				return fmt.Errorf("rebalance: %w", &store.CorruptError{Key: ClusterKey, Err: err})
 			}
 		}
-		missing, changed := doc.Diff(configured, t.keepRemoved)
+		missing, changed := doc.Diff(configured, ms.keepRemoved)
 		for _, node := range missing {
 			if err := CheckNewName(node.Name); err != nil {
 				return fmt.Errorf("rebalance: Config.Nodes: %w", err)
@@ -415,22 +415,22 @@ func (t *Members) Load(ctx context.Context, buckets *store.Buckets) error {
 			return ErrNoNodes
 		}
 		for _, member := range doc.Members {
-			if err := t.checkAgent(member.Node); err != nil {
+			if err := ms.checkAgent(member.Node); err != nil {
 				return fmt.Errorf("rebalance: %w", err)
 			}
 		}
 		return nil
 	})
 	if err == nil && len(changes) > 0 {
-		t.log.With("part", "orchestrator").Warn("nodes_changed_by_configuration", "nodes", strings.Join(changes, "; "))
+		ms.log.With("part", "orchestrator").Warn("nodes_changed_by_configuration", "nodes", strings.Join(changes, "; "))
 	}
 	return err
 }
 
 // AnnounceMoves gives the maps new revisions if nodes have new addresses, because clients ignore a map with a revision that they
 // already have.
-func (t *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) error {
-	doc, _, err := t.Read(ctx)
+func (ms *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) error {
+	doc, _, err := ms.Read(ctx)
 	if err != nil || len(doc.Moved) == 0 {
 		return err
 	}
@@ -444,7 +444,7 @@ func (t *Members) AnnounceMoves(ctx context.Context, buckets *store.Buckets) err
 			return err
 		}
 	}
-	return t.Change(ctx, func(now *ClusterDocument) error {
+	return ms.Change(ctx, func(now *ClusterDocument) error {
 		if slices.Equal(now.Members, doc.Members) { // otherwise one may have moved again, which is still to be announced
 			now.Moved = lists.Exclude(now.Moved, doc.Moved...)
 		}
@@ -468,11 +468,11 @@ func CheckNewName(name string) error {
 }
 
 // ClientNodes returns the nodes as they are published to clients.
-func (t *Members) ClientNodes() []publish.Node {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	nodes := make([]publish.Node, len(t.list))
-	for i, m := range t.list {
+func (ms *Members) ClientNodes() []publish.Node {
+	ms.mu.RLock()
+	defer ms.mu.RUnlock()
+	nodes := make([]publish.Node, len(ms.list))
+	for i, m := range ms.list {
 		nodes[i] = publish.Node{Name: m.Name, Addr: m.Addr, External: m.External, Active: m.Membership == cluster.Active}
 	}
 	return nodes

@@ -41,8 +41,8 @@ type pastFailover struct {
 	At   time.Time `json:"at"`
 }
 
-// At most keptFailovers failovers are remembered, each for a day.
-const keptFailovers = 256
+// At most maxFailovers failovers are remembered, each for a day.
+const maxFailovers = 256
 
 // ExpectReturn records the automatic failover of a node.
 func (h *Healing) ExpectReturn(pending PendingReturn) {
@@ -53,7 +53,7 @@ func (h *Healing) ExpectReturn(pending PendingReturn) {
 			pending.Earlier++
 		}
 	}
-	h.Past = append(h.Past[max(0, len(h.Past)-keptFailovers+1):], pastFailover{pending.Node, pending.Since})
+	h.Past = append(h.Past[max(0, len(h.Past)-maxFailovers+1):], pastFailover{pending.Node, pending.Since})
 	h.SetReturn(pending)
 }
 

@@ -277,7 +277,7 @@ func (s *settlingStore) KeepSettling(ctx context.Context) {
 			limited, cancel := context.WithTimeout(ctx, RecordLimit)
 			_ = s.Settle(limited) // the next write tries again, and reports the error
 			cancel()
-			if len(s.unsettled()) == 0 || !timing.Sleep(ctx, settleInterval) {
+			if len(s.unsettledKeys()) == 0 || !timing.Sleep(ctx, settleInterval) {
 				break
 			}
 		}
@@ -285,7 +285,7 @@ func (s *settlingStore) KeepSettling(ctx context.Context) {
 }
 
 func (s *settlingStore) Settle(ctx context.Context) error {
-	for _, key := range s.unsettled() {
+	for _, key := range s.unsettledKeys() {
 		unlock, err := s.lock(ctx, key)
 		if err == nil {
 			err = s.settleKey(ctx, key)
@@ -361,7 +361,7 @@ func (s *settlingStore) failure(key string) attempt {
 	return s.failed[key]
 }
 
-func (s *settlingStore) unsettled() []string {
+func (s *settlingStore) unsettledKeys() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(s.failed)), func(key string) bool { return len(s.failed[key].values) == 0 })

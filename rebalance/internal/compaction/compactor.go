@@ -70,8 +70,8 @@ func New(o Options) *Compactor { return &Compactor{Options: o} }
 const processName = "compactor"
 
 // Child describes the process.
-func (p *Compactor) Child() supervisor.ChildSpec {
-	return supervisor.Worker(processName, func() actors.Process { return newProcess(p) }, actors.WithName(processName), actors.WithKind(processName))
+func (c *Compactor) Child() supervisor.ChildSpec {
+	return supervisor.Worker(processName, func() actors.Process { return newProcess(c) }, actors.WithName(processName), actors.WithKind(processName))
 }
 
 // process carries out the decisions of its [machine].
@@ -81,7 +81,7 @@ type process struct {
 	machine *machine
 	purges  purges
 	// done has the partial results of the running waves.
-	done map[place]*outcome
+	done map[bucketOnNode]*outcome
 }
 
 // outcome is the result of a wave so far, with the first failure.
@@ -90,9 +90,9 @@ type outcome struct {
 	err error
 }
 
-func newProcess(p *Compactor) *process {
-	_, threshold, perNode := p.Default()
-	return &process{Compactor: p, machine: newMachine(threshold, perNode), done: map[place]*outcome{}}
+func newProcess(c *Compactor) *process {
+	_, threshold, perNode := c.Default()
+	return &process{Compactor: c, machine: newMachine(threshold, perNode), done: map[bucketOnNode]*outcome{}}
 }
 
 type (
@@ -111,7 +111,7 @@ type (
 
 // found has the files of a bucket on a node.
 type found struct {
-	at    place
+	at    bucketOnNode
 	files map[uint16]kv.FileSize
 	// threshold is the bucket's own threshold, or 0.
 	threshold int
@@ -134,19 +134,19 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		purges := p.purges
 		c.Go(func(ctx context.Context) any { return p.findFiles(ctx, purges) })
 	case filesListed:
-		p.purges, p.machine.free = m.purges, map[place]uint64{}
+		p.purges, p.machine.free = m.purges, map[bucketOnNode]uint64{}
 		for _, f := range m.found {
 			if free := p.FreeDisk(f.at.Node, f.at.Bucket); free != nil {
 				p.machine.free[f.at] = *free
 			}
 		}
 		for _, f := range m.found {
-			p.perform(c, p.machine.filesListed(f.at, f.files, f.threshold))
+			p.perform(c, p.machine.handleFilesListed(f.at, f.files, f.threshold))
 		}
 		c.SendAfter(Interval, due{})
 	case ended:
 		p.addResult(m)
-		p.perform(c, p.machine.ended(m.file, m.err != nil))
+		p.perform(c, p.machine.handleCompactionEnd(m.file, m.err != nil))
 	default:
 		return p.Base.HandleInfo(c, msg)
 	}
@@ -156,10 +156,10 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 var errNoRoom = errors.New("the free disk space is less than twice the file's live data")
 
 func (p *process) addResult(m ended) {
-	sum := p.done[m.file.place]
+	sum := p.done[m.file.bucketOnNode]
 	if sum == nil {
 		sum = &outcome{Result: Result{Bucket: m.file.Bucket, Node: m.file.Node}}
-		p.done[m.file.place] = sum
+		p.done[m.file.bucketOnNode] = sum
 	}
 	switch {
 	case m.skipped:
@@ -184,8 +184,8 @@ func (p *process) perform(c *actors.Context, effects []effect) {
 		case noRoom:
 			p.addResult(ended{file: e.compactFile, err: errNoRoom})
 		case waveEnded:
-			sum := p.done[e.place]
-			delete(p.done, e.place)
+			sum := p.done[e.bucketOnNode]
+			delete(p.done, e.bucketOnNode)
 			if sum != nil && sum.Files+sum.Failed > 0 {
 				p.report(sum)
 			}
@@ -218,20 +218,20 @@ func (p *process) findFiles(ctx context.Context, before purges) filesListed {
 			continue
 		}
 		answers, failed := engineconn.Each(doc.Servers, func(node string) (map[uint16]kv.FileSize, error) {
-			return p.listFiles(ctx, place{doc.Name, node})
+			return p.listFiles(ctx, bucketOnNode{doc.Name, node})
 		})
 		if failed != nil {
 			p.Log.With("part", processName, "bucket", doc.Name).Debug("files_not_read", "err", failed)
 		}
 		for node, files := range answers {
-			all.found = append(all.found, found{place{doc.Name, node}, files, threshold})
+			all.found = append(all.found, found{bucketOnNode{doc.Name, node}, files, threshold})
 		}
 	}
 	return all
 }
 
 // listFiles asks a node for the sizes of its files. It has to open each of them for that.
-func (p *process) listFiles(ctx context.Context, at place) (files map[uint16]kv.FileSize, err error) {
+func (p *process) listFiles(ctx context.Context, at bucketOnNode) (files map[uint16]kv.FileSize, err error) {
 	err = stall.Limit{After: p.Limit}.Run(ctx, p.counters(at, "ep_io_total_read_bytes"), func(ctx context.Context) (err error) {
 		files, err = enginecmd.Ask(ctx, p.Send, listTimeout, at.Node, at.Bucket, enginecmd.ReadFiles{})
 		return err
@@ -239,7 +239,7 @@ func (p *process) listFiles(ctx context.Context, at place) (files map[uint16]kv.
 	return files, err
 }
 
-func (p *process) counters(at place, prefix string) func(context.Context) (string, error) {
+func (p *process) counters(at bucketOnNode, prefix string) func(context.Context) (string, error) {
 	return enginecmd.Counters(p.Send, at.Node, at.Bucket, "", func(name string) bool { return strings.HasPrefix(name, prefix) })
 }
 
@@ -260,9 +260,9 @@ func (p *process) compact(ctx context.Context, f compactFile, purges purges) end
 		e.skipped, e.err = true, err
 		return e
 	}
-	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.place, "ep_io_compaction_"), func(ctx context.Context) error {
-		is, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, age, time.Now())})
-		e.before, e.after = is.Before, is.After
+	e.err = stall.Limit{After: compactTimeout}.Run(ctx, p.counters(f.bucketOnNode, "ep_io_compaction_"), func(ctx context.Context) error {
+		result, err := enginecmd.Ask(ctx, p.Send, 0, f.Node, f.Bucket, enginecmd.Compact{VB: f.VB, Purge: purges.before(doc, age, time.Now())})
+		e.before, e.after = result.Before, result.After
 		return err
 	})
 	if errors.Is(e.err, mcbp.StatusNotMyVBucket) || e.err != nil && p.holds.has(f.Bucket, f.VB) { // a move has deleted the copy
@@ -283,11 +283,11 @@ type vbucket struct {
 }
 
 // Hold keeps compactions of a vbucket from starting until ctx ends. They would compete with its move for the disk, and rewrite a file that may be
-// about to be deleted. A compaction that has already started goes on: engines allow that.
-func (p *Compactor) Hold(ctx context.Context, bucket string, vb uint16) {
+// about to be deleted. A compaction that has already started continues: engines allow that.
+func (c *Compactor) Hold(ctx context.Context, bucket string, vb uint16) {
 	at := vbucket{bucket, vb}
-	p.holds.add(at, 1)
-	context.AfterFunc(ctx, func() { p.holds.add(at, -1) })
+	c.holds.add(at, 1)
+	context.AfterFunc(ctx, func() { c.holds.add(at, -1) })
 }
 
 func (h *holds) add(at vbucket, moves int) {

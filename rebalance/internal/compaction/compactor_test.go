@@ -61,7 +61,7 @@ func withEngine(t *testing.T, e *slowEngine, test func(t *testing.T, p *process)
 	})
 }
 
-var onlyFile = compactFile{place{"orders", "n0"}, 0}
+var onlyFile = compactFile{bucketOnNode{"orders", "n0"}, 0}
 
 func TestACompactionOnlyTimesOutWithoutProgress(t *testing.T) {
 	withEngine(t, &slowEngine{takes: 50 * time.Minute, works: time.Hour}, func(t *testing.T, p *process) {

@@ -12,15 +12,15 @@ type machine struct {
 	// threshold is the percentage of a file that must be unused, perNode the limit per node.
 	threshold, perNode int
 
-	waves map[place]*wave
+	waves map[bucketOnNode]*wave
 	// free is the free disk space of the places that have reported it.
-	free map[place]uint64
+	free map[bucketOnNode]uint64
 	// failed are the files that could not be compacted last time. They are tried last.
 	failed map[compactFile]bool
 }
 
-// place is a bucket on a node.
-type place struct{ Bucket, Node string }
+// bucketOnNode is a bucket on a node.
+type bucketOnNode struct{ Bucket, Node string }
 
 // wave is a batch of files, of one bucket on one node, that are worth compacting.
 type wave struct {
@@ -41,15 +41,15 @@ const minFileSize = 128 << 10
 type effect interface{ isEffect() }
 
 type (
-	// compactFile makes a node compact a file. The result is reported to machine.ended.
+	// compactFile makes a node compact a file. The result is reported to machine.handleCompactionEnd.
 	compactFile struct {
-		place
+		bucketOnNode
 		VB uint16
 	}
 	// noRoom means that a file is left as it is, because the disk lacks room for its copy.
 	noRoom struct{ compactFile }
 	// waveEnded means that the compactions of a bucket on a node have ended.
-	waveEnded struct{ place }
+	waveEnded struct{ bucketOnNode }
 )
 
 func (compactFile) isEffect() {}
@@ -57,28 +57,28 @@ func (noRoom) isEffect()      {}
 func (waveEnded) isEffect()   {}
 
 func newMachine(threshold, perNode int) *machine {
-	return &machine{threshold: threshold, perNode: perNode, waves: map[place]*wave{}, failed: map[compactFile]bool{}}
+	return &machine{threshold: threshold, perNode: perNode, waves: map[bucketOnNode]*wave{}, failed: map[compactFile]bool{}}
 }
 
-// fragmented reports whether a file is worth compacting.
-func fragmented(f kv.FileSize, threshold int) bool {
+// isFragmented reports whether a file is worth compacting.
+func isFragmented(f kv.FileSize, threshold int) bool {
 	return f.File >= minFileSize && f.Data < f.File && (f.File-f.Data)*100 >= f.File*uint64(threshold)
 }
 
 // roomFor is the disk space that the compaction of a file needs: its live data is copied, and clients keep writing meanwhile.
 func roomFor(f kv.FileSize) uint64 { return 2 * f.Data }
 
-// idle reports whether a place has no wave.
-func (m *machine) idle(at place) bool { return m.waves[at] == nil }
+// isIdle reports whether a place has no wave.
+func (m *machine) isIdle(at bucketOnNode) bool { return m.waves[at] == nil }
 
-// filesListed starts a wave for the files of an idle place. threshold is the bucket's own, or 0.
-func (m *machine) filesListed(at place, files map[uint16]kv.FileSize, threshold int) []effect {
-	if !m.idle(at) {
+// handleFilesListed starts a wave for the files of an idle place. threshold is the bucket's own, or 0.
+func (m *machine) handleFilesListed(at bucketOnNode, files map[uint16]kv.FileSize, threshold int) []effect {
+	if !m.isIdle(at) {
 		return nil
 	}
 	wave := &wave{running: map[uint16]bool{}, files: files}
 	for vb, size := range files {
-		if fragmented(size, cmp.Or(threshold, m.threshold)) {
+		if isFragmented(size, cmp.Or(threshold, m.threshold)) {
 			wave.waiting = append(wave.waiting, vb)
 		}
 	}
@@ -96,9 +96,9 @@ func (m *machine) filesListed(at place, files map[uint16]kv.FileSize, threshold 
 	return m.advance(at.Node)
 }
 
-// ended handles the end of a compaction.
-func (m *machine) ended(f compactFile, failed bool) []effect {
-	wave := m.waves[f.place]
+// handleCompactionEnd handles the end of a compaction.
+func (m *machine) handleCompactionEnd(f compactFile, failed bool) []effect {
+	wave := m.waves[f.bucketOnNode]
 	delete(wave.running, f.VB)
 	delete(m.failed, f)
 	if failed {
@@ -112,7 +112,7 @@ func (m *machine) ended(f compactFile, failed bool) []effect {
 
 // advance starts as many compactions as the node's limit allows, round-robin over the buckets.
 func (m *machine) advance(node string) (effects []effect) {
-	var here []place
+	var here []bucketOnNode
 	running, reserved := 0, uint64(0)
 	for at, wave := range m.waves {
 		if at.Node == node {
@@ -123,7 +123,7 @@ func (m *machine) advance(node string) (effects []effect) {
 			}
 		}
 	}
-	slices.SortFunc(here, func(a, b place) int { return cmp.Compare(a.Bucket, b.Bucket) })
+	slices.SortFunc(here, func(a, b bucketOnNode) int { return cmp.Compare(a.Bucket, b.Bucket) })
 	for again := true; again && running < m.perNode; {
 		again = false
 		for _, at := range here {

@@ -17,19 +17,19 @@ func file(unused uint64) kv.FileSize {
 
 func compactionOf(bucket, node string, vbs ...uint16) (effects []effect) {
 	for _, vb := range vbs {
-		effects = append(effects, compactFile{place{bucket, node}, vb})
+		effects = append(effects, compactFile{bucketOnNode{bucket, node}, vb})
 	}
 	return effects
 }
 
 func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 	m := newMachine(30, 2)
-	at := place{"orders", "n0"}
+	at := bucketOnNode{"orders", "n0"}
 	files := map[uint16]kv.FileSize{0: file(29), 1: file(30), 2: file(90), 3: file(50), 4: {File: 1000, Data: 1}, 5: {File: 5 * mib, Data: 6 * mib}}
-	assert.Equal(t, compactionOf("orders", "n0", 2, 3), m.filesListed(at, files, 0))
-	assert.Empty(t, m.filesListed(at, files, 0), "a wave is running")
-	assert.Empty(t, m.filesListed(place{"users", "n0"}, files, 0), "the limit is per node")
-	assert.Equal(t, compactionOf("users", "n1", 2, 3), m.filesListed(place{"users", "n1"}, files, 0))
+	assert.Equal(t, compactionOf("orders", "n0", 2, 3), m.handleFilesListed(at, files, 0))
+	assert.Empty(t, m.handleFilesListed(at, files, 0), "a wave is running")
+	assert.Empty(t, m.handleFilesListed(bucketOnNode{"users", "n0"}, files, 0), "the limit is per node")
+	assert.Equal(t, compactionOf("users", "n1", 2, 3), m.handleFilesListed(bucketOnNode{"users", "n1"}, files, 0))
 
 	var order []effect
 	for next := compactionOf("orders", "n0", 2, 3); len(next) > 0; next = next[1:] {
@@ -38,36 +38,36 @@ func TestFragmentedFilesAreCompactedAFewAtATimeTheWorstFirst(t *testing.T) {
 			order = append(order, next[0])
 			continue
 		}
-		next = append(next, m.ended(file, false)...)
+		next = append(next, m.handleCompactionEnd(file, false)...)
 	}
-	assert.ElementsMatch(t, []effect{waveEnded{at}, waveEnded{place{"users", "n0"}}}, order, "all come to an end")
-	assert.True(t, m.idle(at))
+	assert.ElementsMatch(t, []effect{waveEnded{at}, waveEnded{bucketOnNode{"users", "n0"}}}, order, "all come to an end")
+	assert.True(t, m.isIdle(at))
 }
 
 // A node that refuses is not asked about a thousand files in a row, and one file that cannot be compacted doesn't block the others.
 func TestAFailedCompactionIsRetriedInALaterWave(t *testing.T) {
 	m := newMachine(30, 1)
-	at := place{"orders", "n0"}
+	at := bucketOnNode{"orders", "n0"}
 	files := map[uint16]kv.FileSize{0: file(90), 1: file(80), 2: file(70), 3: file(60)}
-	assert.Equal(t, compactionOf("orders", "n0", 0), m.filesListed(at, files, 0))
-	assert.Equal(t, compactionOf("orders", "n0", 1), m.ended(compactFile{at, 0}, true))
-	assert.Equal(t, compactionOf("orders", "n0", 2), m.ended(compactFile{at, 1}, true))
-	assert.Equal(t, []effect{waveEnded{at}}, m.ended(compactFile{at, 2}, true))
-	assert.Equal(t, compactionOf("orders", "n0", 3), m.filesListed(at, files, 0), "those that failed come last")
-	assert.Equal(t, compactionOf("orders", "n0", 0), m.ended(compactFile{at, 3}, false))
+	assert.Equal(t, compactionOf("orders", "n0", 0), m.handleFilesListed(at, files, 0))
+	assert.Equal(t, compactionOf("orders", "n0", 1), m.handleCompactionEnd(compactFile{at, 0}, true))
+	assert.Equal(t, compactionOf("orders", "n0", 2), m.handleCompactionEnd(compactFile{at, 1}, true))
+	assert.Equal(t, []effect{waveEnded{at}}, m.handleCompactionEnd(compactFile{at, 2}, true))
+	assert.Equal(t, compactionOf("orders", "n0", 3), m.handleFilesListed(at, files, 0), "those that failed come last")
+	assert.Equal(t, compactionOf("orders", "n0", 0), m.handleCompactionEnd(compactFile{at, 3}, false))
 }
 
 // A compaction that fills the disk would make the clients' writes fail.
 func TestCompactionNeedsRoomForTwiceTheLiveData(t *testing.T) {
 	m := newMachine(30, 3)
-	at := place{"orders", "n0"}
-	m.free = map[place]uint64{at: 9 * mib}
+	at := bucketOnNode{"orders", "n0"}
+	m.free = map[bucketOnNode]uint64{at: 9 * mib}
 	files := map[uint16]kv.FileSize{0: file(80), 1: file(70), 2: file(40)}
-	assert.Equal(t, compactionOf("orders", "n0", 0), m.filesListed(at, files, 0), "there is no room for two at once")
-	assert.Equal(t, append(compactionOf("orders", "n0", 1), noRoom{compactFile{at, 2}}), m.ended(compactFile{at, 0}, false))
-	assert.Equal(t, []effect{waveEnded{at}}, m.ended(compactFile{at, 1}, false))
+	assert.Equal(t, compactionOf("orders", "n0", 0), m.handleFilesListed(at, files, 0), "there is no room for two at once")
+	assert.Equal(t, append(compactionOf("orders", "n0", 1), noRoom{compactFile{at, 2}}), m.handleCompactionEnd(compactFile{at, 0}, false))
+	assert.Equal(t, []effect{waveEnded{at}}, m.handleCompactionEnd(compactFile{at, 1}, false))
 
 	m.free[at] = 0
-	assert.Equal(t, []effect{noRoom{compactFile{at, 2}}, waveEnded{at}}, m.filesListed(at, map[uint16]kv.FileSize{2: file(40)}, 0))
-	assert.Len(t, m.filesListed(place{"orders", "n1"}, files, 0), 3, "its free space is unknown")
+	assert.Equal(t, []effect{noRoom{compactFile{at, 2}}, waveEnded{at}}, m.handleFilesListed(at, map[uint16]kv.FileSize{2: file(40)}, 0))
+	assert.Len(t, m.handleFilesListed(bucketOnNode{"orders", "n1"}, files, 0), 3, "its free space is unknown")
 }

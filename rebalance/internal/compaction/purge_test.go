@@ -15,10 +15,10 @@ func TestThePurgeIsHeldBackDuringAndAfterAChangeOfTheMap(t *testing.T) {
 	both, one := vbmap.Map{{"n0", "n1"}}, vbmap.Map{{"n0", ""}}
 	var p purges
 	for _, step := range []struct {
-		what        string
-		day         int
-		is, becomes vbmap.Map
-		before      time.Time
+		what            string
+		day             int
+		chains, becomes vbmap.Map
+		before          time.Time
 	}{
 		{"the manager starts", 4, both, nil, day(1)},
 		{"a failover may have preceded its start", 6, both, nil, day(1)},
@@ -32,7 +32,7 @@ func TestThePurgeIsHeldBackDuringAndAfterAChangeOfTheMap(t *testing.T) {
 		{"it is completed", 20, both, nil, day(17)},
 		{"after the rebalance", 22, both, nil, day(17)},
 	} {
-		doc := store.BucketDoc{Name: "orders", Map: step.is, Target: step.becomes}
+		doc := store.BucketDoc{Name: "orders", Map: step.chains, Target: step.becomes}
 		assert.Equal(t, step.before, p.before(doc, 72*time.Hour, day(step.day)), "%s, before the next check", step.what)
 		p = p.after([]store.BucketDoc{doc}, day(step.day))
 		assert.Equal(t, step.before, p.before(doc, 72*time.Hour, day(step.day)), step.what)

@@ -135,7 +135,7 @@ func unhealthyNode(s cluster.Status, name string) []cluster.Unmet {
 	return []cluster.Unmet{ofNode(name, "%s: its agent is not connected: %s", name, n.Agent.Reason)}
 }
 
-// unhealthyCopies says what is wrong with a bucket, apart from missing actives. nodes is the number of active members.
+// unhealthyCopies describes any problem with a bucket, apart from missing actives. nodes is the number of active members.
 func unhealthyCopies(b cluster.BucketStatus, nodes int) (unmet []cluster.Unmet) {
 	add := func(vbuckets int, format string, args ...any) {
 		unmet = append(unmet, ofBucket(cluster.Healthy, b.Name, vbuckets, format, args...))

@@ -42,17 +42,17 @@ func CountAsDead(ctx context.Context, s Saver, doc store.BucketDoc, answers map[
 	for node, answer := range answers {
 		answer.Copies = maps.Clone(answer.Copies)
 		answers[node] = answer
-		for vb, is := range answer.Copies {
-			if is.State != mcbp.VBucketReplica || int(vb) >= len(doc.Map) || doc.Map[vb].Contains(node) {
+		for vb, vbCopy := range answer.Copies {
+			if vbCopy.State != mcbp.VBucketReplica || int(vb) >= len(doc.Map) || doc.Map[vb].Contains(node) {
 				continue
 			}
 			if !read {
 				marks, err = s.Marks(ctx, doc.Name)
 				read = true
 			}
-			if err != nil || slices.ContainsFunc(marks, func(m Mark) bool { return m.VB == vb && m.Node == node && m.High == is.HighSeqno }) {
-				is.State = mcbp.VBucketDead
-				answer.Copies[vb] = is
+			if err != nil || slices.ContainsFunc(marks, func(m Mark) bool { return m.VB == vb && m.Node == node && m.High == vbCopy.HighSeqno }) {
+				vbCopy.State = mcbp.VBucketDead
+				answer.Copies[vb] = vbCopy
 			}
 		}
 	}

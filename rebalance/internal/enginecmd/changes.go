@@ -102,14 +102,14 @@ type ManifestSet struct {
 }
 
 // Do implements [Command].
-func (c SetManifest) Do(ctx context.Context, at Engine) (is ManifestSet, err error) {
+func (c SetManifest) Do(ctx context.Context, at Engine) (result ManifestSet, err error) {
 	err = at.SetManifest(ctx, c.Manifest)
 	if errors.Is(err, mcbp.StatusManifestAhead) {
 		if has, unknown := at.Manifest(ctx); unknown == nil && has.UID > c.UID {
 			return ManifestSet{Newer: true}, nil
 		}
 	}
-	return is, err
+	return result, err
 }
 
 // Compact makes the engine compact a vbucket's file and purge tombstones from before Purge.
@@ -125,13 +125,13 @@ type Compacted struct {
 }
 
 // Do implements [Command].
-func (c Compact) Do(ctx context.Context, at Engine) (is Compacted, err error) {
-	if is.Before, err = at.FileSize(ctx, c.VB); err != nil {
-		return is, err
+func (c Compact) Do(ctx context.Context, at Engine) (result Compacted, err error) {
+	if result.Before, err = at.FileSize(ctx, c.VB); err != nil {
+		return result, err
 	}
 	if err := at.Compact(ctx, c.VB, c.Purge); err != nil {
-		return is, err
+		return result, err
 	}
-	is.After, err = at.FileSize(ctx, c.VB)
-	return is, err
+	result.After, err = at.FileSize(ctx, c.VB)
+	return result, err
 }

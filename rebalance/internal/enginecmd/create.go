@@ -17,7 +17,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/timing"
 )
 
-// Create creates the bucket unless it exists. It does not let clients in: the vbuckets have their states from disk, so some may be active
+// Create creates the bucket unless it exists. It does not admit clients: the vbuckets have their states from disk, so some may be active
 // although another node has taken over. [CreateBucket] waits until the bucket can be used.
 type Create struct {
 	Bucket string `json:"bucket"`
@@ -45,60 +45,60 @@ const (
 )
 
 // CreateBucket creates a bucket on a node unless it exists, and returns when it has been loaded from disk.
-func CreateBucket(ctx context.Context, send Send, node string, c Create) (is Created, err error) {
+func CreateBucket(ctx context.Context, send Send, node string, c Create) (created Created, err error) {
 	var last error
 	for answered, found := false, false; ; {
-		is, err = Ask(ctx, send, 0, node, c.Bucket, c)
+		created, err = Ask(ctx, send, 0, node, c.Bucket, c)
 		if err == nil && !answered { // later attempts would find the bucket that the first one created
-			answered, found = true, is.Found
+			answered, found = true, created.Found
 		}
-		is.Found = found
-		if err == nil && is.Loading {
+		created.Found = found
+		if err == nil && created.Loading {
 			err = engineconn.ErrLoading
 		}
 		switch {
 		case ctx.Err() == nil && errors.Is(err, mcbp.StatusTemporaryFailure):
 			last = err
 		case last != nil && ctx.Err() != nil && errors.Is(err, context.Cause(ctx)): // the last attempt was cut off
-			return is, last
+			return created, last
 		default:
-			return is, err
+			return created, err
 		}
 	}
 }
 
 // Do implements [Command].
-func (c Create) Do(ctx context.Context, at Engine) (is Created, err error) {
+func (c Create) Do(ctx context.Context, at Engine) (created Created, err error) {
 	server, err := at.Server()
 	if err != nil {
-		return is, err
+		return created, err
 	}
 	began := time.Now()
 	until := began.Add(createTimeout)
 	// Each attempt has its own ID, because the engine may have restarted since the last one.
-	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewLoadID()+c.Config) })
-	if is.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !is.Found {
+	err = retryTemporary(ctx, until, func() error { return server.CreateBucket(ctx, c.Bucket, engineconn.NewIncarnationID()+c.Config) })
+	if created.Found = errors.Is(err, mcbp.StatusKeyExists); err != nil && !created.Found {
 		if refused, ok := errors.AsType[*kv.StatusError](err); ok && refused.Status == mcbp.StatusNotStored && refused.Message == "" {
 			refused.Message = c.whyNotStored(ctx, at.Meter, began)
 		}
-		return is, err
+		return created, err
 	}
-	if !is.Found {
+	if !created.Found {
 		at.Reset() // otherwise the connection would back off, because it failed to select the bucket earlier
 	}
 	var state *stateError
-	switch err = usable(ctx, server, at, c.Bucket, until); {
+	switch err = checkUsable(ctx, server, at, c.Bucket, until); {
 	case errors.As(err, &state):
-		is.State = state.state
-		return is, nil
+		created.State = state.state
+		return created, nil
 	case errors.Is(err, mcbp.StatusTemporaryFailure):
-		is.Loading = true
-		return is, nil
-	case err != nil || !is.Found:
-		return is, err
+		created.Loading = true
+		return created, nil
+	case err != nil || !created.Found:
+		return created, err
 	}
-	err = retryTemporary(ctx, until, func() error { return is.read(ctx, at) })
-	return is, err
+	err = retryTemporary(ctx, until, func() error { return created.read(ctx, at) })
+	return created, err
 }
 
 // whyNotStored returns the reason for a failed creation. Engines leave it out of their answer, and print it a moment later.
@@ -116,11 +116,11 @@ func (c Create) whyNotStored(ctx context.Context, meter *hoststat.Meter, began t
 }
 
 // read fetches what is needed to check that an existing bucket is the right one.
-func (is *Created) read(ctx context.Context, at Engine) error {
+func (c *Created) read(ctx context.Context, at Engine) error {
 	var unreadable error
 	err := at.Stats(ctx, "config", func(key, value string) {
 		if key == "ep_max_vbuckets" {
-			is.VBuckets, unreadable = strconv.Atoi(value)
+			c.VBuckets, unreadable = strconv.Atoi(value)
 		}
 	})
 	if unreadable != nil {
@@ -129,7 +129,7 @@ func (is *Created) read(ctx context.Context, at Engine) error {
 	if err != nil && !engineconn.NotOffered(err) {
 		return err
 	}
-	is.Map, err = at.ClusterConfig(ctx)
+	c.Map, err = at.ClusterConfig(ctx)
 	if errors.As(err, new(mcbp.Status)) && !errors.Is(err, mcbp.StatusTemporaryFailure) { // the bucket has no map
 		err = nil
 	}
@@ -151,9 +151,9 @@ type stateError struct{ state string }
 
 func (e *stateError) Error() string { return "the bucket is " + e.state }
 
-// usable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a bucket that does not exist, is
+// checkUsable returns nil if a bucket has been loaded from disk. Nodes give the same answer for a bucket that does not exist, is
 // being created, or is paused.
-func usable(ctx context.Context, server, bucket engineconn.KV, name string, until time.Time) error {
+func checkUsable(ctx context.Context, server, bucket engineconn.KV, name string, until time.Time) error {
 	return retryTemporary(ctx, until, func() error {
 		err := engineconn.WarmedUp(ctx, bucket)
 		if !engineconn.WithoutBucket(err) {
@@ -194,10 +194,10 @@ func (c DeleteEmpty) Do(ctx context.Context, at Engine) (none None, err error) {
 	return none, server.DeleteBucket(ctx, c.Bucket)
 }
 
-// Unload ends a load that has refused admission, and keeps its files. It succeeds if that load has
+// Unload ends an incarnation that has refused admission, and keeps its files. It succeeds if that incarnation has
 // ended already.
 //
-// The deletion is forced, so that it counts as a crash. After a clean stop, the next load would
+// The deletion is forced, so that it counts as a crash. After a clean stop, the next incarnation would
 // continue the branches from before the last crash, because this one couldn't write its new ones.
 type Unload struct {
 	Bucket string `json:"bucket"`
@@ -206,14 +206,14 @@ type Unload struct {
 
 // Do implements [Command].
 func (c Unload) Do(ctx context.Context, at Engine) (none None, err error) {
-	pinned, load, err := at.Pin(ctx)
+	pinned, incarnation, err := at.Pin(ctx)
 	if engineconn.WithoutBucket(err) {
 		return none, nil
-	} else if err != nil || load != c.Load {
+	} else if err != nil || incarnation != c.Load {
 		return none, err
 	}
 	defer at.Reset() // the connection is left without a bucket
-	// Only the load's own connection can't reach a later load.
+	// Only the incarnation's own connection can't reach a later incarnation.
 	return none, pinned.DeleteBucket(ctx, c.Bucket)
 }
 

@@ -71,18 +71,18 @@ func after(times int, err error) func() error {
 func TestCreateBucket(t *testing.T) {
 	ready := func() (bool, error) { return true, nil }
 	for name, test := range map[string]struct {
-		node  fakeNode
-		is    Created
-		err   error
-		takes time.Duration
+		node    fakeNode
+		created Created
+		err     error
+		takes   time.Duration
 	}{
 		"a new one":                    {node: fakeNode{create: after(0, nil), warm: ready}},
-		"it exists":                    {node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: ready}, is: Created{Found: true, VBuckets: 1024, Map: []byte("map")}},
+		"it exists":                    {node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: ready}, created: Created{Found: true, VBuckets: 1024, Map: []byte("map")}},
 		"the old one is being deleted": {node: fakeNode{create: after(3, mcbp.StatusTemporaryFailure), warm: ready}, takes: 3 * createInterval},
 		"the node refuses it":          {node: fakeNode{create: after(9, mcbp.StatusInvalid), warm: ready}, err: mcbp.StatusInvalid},
 		"it is paused": {
-			node: fakeNode{create: after(9, mcbp.StatusKeyExists), warm: without, state: kv.BucketPaused},
-			is:   Created{Found: true, State: kv.BucketPaused},
+			node:    fakeNode{create: after(9, mcbp.StatusKeyExists), warm: without, state: kv.BucketPaused},
+			created: Created{Found: true, State: kv.BucketPaused},
 		},
 		"it is gone again": {node: fakeNode{create: after(0, nil), warm: without}, err: mcbp.StatusKeyNotFound},
 		"it never finishes its warm-up": {
@@ -99,11 +99,11 @@ func TestCreateBucket(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				began := time.Now()
-				is, err := CreateBucket(ctx, test.node.send, "n1", Create{Bucket: "orders"})
+				created, err := CreateBucket(ctx, test.node.send, "n1", Create{Bucket: "orders"})
 				require.ErrorIs(t, err, test.err)
 				assert.Equal(t, test.takes, time.Since(began))
 				if err == nil {
-					assert.Equal(t, test.is, is)
+					assert.Equal(t, test.created, created)
 				}
 			})
 		})
@@ -149,10 +149,10 @@ func TestTheReasonForARefusedBucketComesFromTheEnginesLog(t *testing.T) {
 		unknown = "the engine could not create the bucket, and its log says why"
 	)
 	for name, test := range map[string]struct {
-		bucket, said, want string
-		line               string
-		age                time.Duration
-		remote             bool
+		bucket, output, want string
+		line                 string
+		age                  time.Duration
+		remote               bool
 	}{
 		"it is printed":                   {bucket: "orders", want: printed},
 		"it is of another bucket":         {bucket: "order", want: unknown},
@@ -160,13 +160,13 @@ func TestTheReasonForARefusedBucketComesFromTheEnginesLog(t *testing.T) {
 		"7.6 prints it of another bucket": {bucket: "order", line: by76, want: unknown},
 		"it is of an old attempt":         {bucket: "orders", age: time.Minute, want: unknown},
 		"the engine has no agent":         {bucket: "orders", remote: true, want: unknown},
-		"the answer has it anyway":        {bucket: "orders", said: "no space", want: "no space"},
+		"the answer has it anyway":        {bucket: "orders", output: "no space", want: "no space"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				folder := t.TempDir()
 				node := fakeNode{create: func() error {
-					return &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: test.said}
+					return &kv.StatusError{Op: mcbp.OpCreateBucket, Status: mcbp.StatusNotStored, Message: test.output}
 				}}
 				at := Engine{KV: node, Server: func() (engineconn.KV, error) { return node, nil }}
 				if !test.remote {

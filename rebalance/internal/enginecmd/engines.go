@@ -44,13 +44,13 @@ func (e *Engines) pool(node string) (*Pool, error) {
 	if e.closed {
 		return nil, kv.ErrClosed
 	}
-	is, addr := e.pools[node], e.addr(node)
-	if is.Pool == nil || is.addr != addr {
+	target, addr := e.pools[node], e.addr(node)
+	if target.Pool == nil || target.addr != addr {
 		e.forget(node)
-		is = addressed{NewPool(func(bucket string) (engineconn.KV, error) { return e.dial(node, bucket) }, false), addr}
-		e.pools[node] = is
+		target = addressed{NewPool(func(bucket string) (engineconn.KV, error) { return e.dial(node, bucket) }, false), addr}
+		e.pools[node] = target
 	}
-	return is.Pool, nil
+	return target.Pool, nil
 }
 
 // Forget closes the connections to a former member.
@@ -61,8 +61,8 @@ func (e *Engines) Forget(node string) {
 }
 
 func (e *Engines) forget(node string) {
-	if is, known := e.pools[node]; known {
-		is.Close()
+	if target, known := e.pools[node]; known {
+		target.Close()
 		delete(e.pools, node)
 	}
 }
@@ -86,8 +86,8 @@ type LivenessConn interface {
 
 // DialLiveness returns a liveness connection to a node. It connects on first use.
 func (e *Engines) DialLiveness(node, bucket string) (LivenessConn, error) {
-	is, err := e.dial(node, bucket)
-	return &livenessConn{KV: is, engines: e, node: node}, err
+	conn, err := e.dial(node, bucket)
+	return &livenessConn{KV: conn, engines: e, node: node}, err
 }
 
 // livenessConn makes later commands reconnect after its own connection breaks. The machine may have been replaced without closing its sockets.

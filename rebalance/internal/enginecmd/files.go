@@ -23,17 +23,17 @@ type FileSupport struct {
 }
 
 // Do implements [Command].
-func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err error) {
+func (c ReadFileSupport) Do(ctx context.Context, at Engine) (support FileSupport, err error) {
 	engine, err := at.Client(ctx)
 	if err != nil {
-		return is, err
+		return support, err
 	}
 	version, err := engine.Do(ctx, &mcbp.Packet{Opcode: mcbp.OpVersion})
 	if err != nil {
-		return is, err
+		return support, err
 	}
 	if status := version.Status(); status != mcbp.StatusSuccess { // as it is if the engine only has the bucket's map
-		return is, &kv.StatusError{Op: mcbp.OpVersion, Status: status}
+		return support, &kv.StatusError{Op: mcbp.OpVersion, Status: status}
 	}
 	if !strings.HasPrefix(string(version.Value()), "8.0.") { // later versions use different commands
 		return FileSupport{NoFiles: fmt.Sprintf("the engine has version %.40q, and 8.0 is needed", version.Value())}, nil
@@ -41,7 +41,7 @@ func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err
 	if c.Bucket {
 		config := map[string]string{}
 		if err := engine.Stats(ctx, "config", func(key, value string) { config[key] = value }); err != nil {
-			return is, err
+			return support, err
 		}
 		switch {
 		case config["ep_bucket_type"] != "persistent" || config["ep_backend"] != "couchdb":
@@ -52,11 +52,11 @@ func (c ReadFileSupport) Do(ctx context.Context, at Engine) (is FileSupport, err
 	}
 	limit, err := engineconn.DownloadLimit(ctx, engine)
 	if refusal := engine.CheckDownload(); refusal != nil {
-		is.NoDownloads = refusal.Error()
+		support.NoDownloads = refusal.Error()
 	} else if limit == 0 {
-		is.NoDownloads = "the engine has fewer than two AuxIO threads"
+		support.NoDownloads = "the engine has fewer than two AuxIO threads"
 	}
-	return is, err
+	return support, err
 }
 
 // CountDownloads asks how many files of the bucket an engine is downloading.

@@ -31,8 +31,8 @@ func TestAConfigOnlyBucketCountsAsMissing(t *testing.T) {
 		endpoint := func() kv.Endpoint { return kv.Endpoint{Node: "n0", Addr: "n0:11210", Dial: network.Dialer("manager")} }
 		engine := engineconn.New(endpoint, "orders", slog.New(slog.DiscardHandler))
 
-		is, err := ReadFileSupport{Bucket: true}.Do(t.Context(), Engine{KV: engine})
-		assert.True(t, engineconn.WithoutBucket(err), "the answer is %+v, and the error %v", is, err)
+		support, err := ReadFileSupport{Bucket: true}.Do(t.Context(), Engine{KV: engine})
+		assert.True(t, engineconn.WithoutBucket(err), "the answer is %+v, and the error %v", support, err)
 
 		assert.NoError(t, engine.Close())
 		assert.NoError(t, node.Close())

@@ -34,96 +34,96 @@ type tableEntry[T any] struct {
 }
 
 // Put stores a resource and returns its ID for [HandleTable.Use]. If that fails, the resource is discarded.
-func (s *HandleTable[T]) Put(is T) (id uint64, err error) {
-	s.mu.Lock()
+func (ht *HandleTable[T]) Put(value T) (id uint64, err error) {
+	ht.mu.Lock()
 	switch {
-	case s.closed:
+	case ht.closed:
 		err = kv.ErrClosed
-	case len(s.entries) >= s.Limit:
+	case len(ht.entries) >= ht.Limit:
 		err = ErrBusy
 	default:
-		if s.entries == nil {
-			s.entries = map[uint64]*tableEntry[T]{}
+		if ht.entries == nil {
+			ht.entries = map[uint64]*tableEntry[T]{}
 		}
-		s.last++
-		id = s.last
-		s.entries[id] = &tableEntry[T]{value: is, idle: time.AfterFunc(idleTime, func() { s.expire(id) })}
+		ht.last++
+		id = ht.last
+		ht.entries[id] = &tableEntry[T]{value: value, idle: time.AfterFunc(idleTime, func() { ht.expire(id) })}
 	}
-	s.mu.Unlock()
+	ht.mu.Unlock()
 	if err != nil {
-		s.Discard(is)
+		ht.Discard(value)
 	}
 	return id, err
 }
 
 // Use keeps an entry from being discarded until done is called.
-func (s *HandleTable[T]) Use(id uint64) (is T, done func(), found bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	t := s.entries[id]
+func (ht *HandleTable[T]) Use(id uint64) (value T, done func(), found bool) {
+	ht.mu.Lock()
+	defer ht.mu.Unlock()
+	t := ht.entries[id]
 	if t == nil {
-		return is, nil, false
+		return value, nil, false
 	}
 	t.users++
 	return t.value, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if t.users--; t.users == 0 && s.entries[id] != nil {
+		ht.mu.Lock()
+		defer ht.mu.Unlock()
+		if t.users--; t.users == 0 && ht.entries[id] != nil {
 			t.idle.Reset(idleTime)
 		}
 	}, true
 }
 
 // Take removes and returns an unused entry for which fits is true, if there is one.
-func (s *HandleTable[T]) Take(fits func(T) bool) (is T, found bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for id, t := range s.entries {
+func (ht *HandleTable[T]) Take(fits func(T) bool) (value T, found bool) {
+	ht.mu.Lock()
+	defer ht.mu.Unlock()
+	for id, t := range ht.entries {
 		if t.users == 0 && fits(t.value) {
 			t.idle.Stop()
-			delete(s.entries, id)
+			delete(ht.entries, id)
 			return t.value, true
 		}
 	}
-	return is, false
+	return value, false
 }
 
 // expire discards an entry unless it is in use.
-func (s *HandleTable[T]) expire(id uint64) {
-	s.mu.Lock()
-	t := s.entries[id]
+func (ht *HandleTable[T]) expire(id uint64) {
+	ht.mu.Lock()
+	t := ht.entries[id]
 	unused := t != nil && t.users == 0
 	if unused {
-		delete(s.entries, id)
+		delete(ht.entries, id)
 	}
-	s.mu.Unlock()
+	ht.mu.Unlock()
 	if unused {
-		s.Discard(t.value)
+		ht.Discard(t.value)
 	}
 }
 
 // Drop discards an entry that only the caller is using.
-func (s *HandleTable[T]) Drop(id uint64) {
-	s.mu.Lock()
-	t := s.entries[id]
-	delete(s.entries, id)
-	s.mu.Unlock()
+func (ht *HandleTable[T]) Drop(id uint64) {
+	ht.mu.Lock()
+	t := ht.entries[id]
+	delete(ht.entries, id)
+	ht.mu.Unlock()
 	if t != nil {
 		t.idle.Stop()
-		s.Discard(t.value)
+		ht.Discard(t.value)
 	}
 }
 
 // Close discards all entries. None may be in use.
-func (s *HandleTable[T]) Close() {
-	s.mu.Lock()
-	s.closed = true
-	s.mu.Unlock()
+func (ht *HandleTable[T]) Close() {
+	ht.mu.Lock()
+	ht.closed = true
+	ht.mu.Unlock()
 	for {
-		is, found := s.Take(func(T) bool { return true })
+		value, found := ht.Take(func(T) bool { return true })
 		if !found {
 			return
 		}
-		s.Discard(is)
+		ht.Discard(value)
 	}
 }

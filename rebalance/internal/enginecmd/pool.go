@@ -22,14 +22,14 @@ type Pool struct {
 	// keepFailed keeps failed connections, so that their backoff also applies to the next command.
 	keepFailed bool
 	slots      chan struct{}
-	idle       HandleTable[idle]
+	idle       HandleTable[idleConn]
 	exclusive  KeyedLock
 	// renewals counts how often all connections were replaced.
 	renewals atomic.Int64
 }
 
-// idle is a connection that waits for the next command.
-type idle struct {
+// idleConn is a connection that waits for the next command.
+type idleConn struct {
 	engineconn.KV
 	bucket   string
 	renewals int64
@@ -41,7 +41,7 @@ type idle struct {
 func NewPool(dial func(bucket string) (engineconn.KV, error), keepFailed bool) *Pool {
 	return &Pool{
 		dial: dial, keepFailed: keepFailed, slots: make(chan struct{}, maxBusy),
-		idle: HandleTable[idle]{Limit: maxIdle, Discard: func(i idle) { _ = i.Close() }},
+		idle: HandleTable[idleConn]{Limit: maxIdle, Discard: func(i idleConn) { _ = i.Close() }},
 	}
 }
 
@@ -64,29 +64,29 @@ func (p *Pool) Do(ctx context.Context, bucket string, exclusive bool, do func(ct
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	var used []idle
+	var used []idleConn
 	defer func() {
-		for _, is := range used {
+		for _, conn := range used {
 			switch {
 			case ctx.Err() == nil:
 			case p.keepFailed:
-				is.Reset() // the engine may still be busy with the command, which would delay the next one
+				conn.Reset() // the engine may still be busy with the command, which would delay the next one
 			default:
-				_ = is.Close() // a pending dial to a machine that was down would also delay the next command
+				_ = conn.Close() // a pending dial to a machine that was down would also delay the next command
 				continue
 			}
-			p.put(is, err)
+			p.put(conn, err)
 		}
 	}()
 	take := func(bucket string) (engineconn.KV, error) {
-		is, found := p.take(bucket, false)
+		conn, found := p.take(bucket, false)
 		if !found {
-			if is, err = p.takeNew(bucket); err != nil {
+			if conn, err = p.takeNew(bucket); err != nil {
 				return nil, err
 			}
 		}
-		used = append(used, is)
-		return is, nil
+		used = append(used, conn)
+		return conn, nil
 	}
 	selected, err := take(bucket)
 	if err != nil {
@@ -96,33 +96,33 @@ func (p *Pool) Do(ctx context.Context, bucket string, exclusive bool, do func(ct
 }
 
 // take returns an idle connection. With failed, it returns one that could not connect.
-func (p *Pool) take(bucket string, failed bool) (is idle, found bool) {
+func (p *Pool) take(bucket string, failed bool) (conn idleConn, found bool) {
 	renewals := p.renewals.Load()
-	return p.idle.Take(func(i idle) bool { return i.bucket == bucket && i.renewals == renewals && i.failed == failed })
+	return p.idle.Take(func(i idleConn) bool { return i.bucket == bucket && i.renewals == renewals && i.failed == failed })
 }
 
 // takeNew returns a connection that is not connected yet.
-func (p *Pool) takeNew(bucket string) (idle, error) {
-	if is, found := p.take(bucket, true); found {
-		return is, nil
+func (p *Pool) takeNew(bucket string) (idleConn, error) {
+	if conn, found := p.take(bucket, true); found {
+		return conn, nil
 	}
 	renewals := p.renewals.Load()
 	server, err := p.dial(bucket)
-	return idle{KV: server, bucket: bucket, renewals: renewals}, err
+	return idleConn{KV: server, bucket: bucket, renewals: renewals}, err
 }
 
 // put returns a connection to the pool. err is the result of its last use.
-func (p *Pool) put(is idle, err error) {
+func (p *Pool) put(conn idleConn, err error) {
 	var failed *kv.ConnectError
-	if is.failed = errors.As(err, &failed); is.failed && !p.keepFailed {
-		_ = is.Close()
+	if conn.failed = errors.As(err, &failed); conn.failed && !p.keepFailed {
+		_ = conn.Close()
 		return
 	}
-	_, _ = p.idle.Put(is)
+	_, _ = p.idle.Put(conn)
 }
 
 // Connect opens a connection that only serves to notice when it breaks. lost is closed then.
-func (p *Pool) Connect(ctx context.Context, bucket string) (is engineconn.KV, lost <-chan struct{}, err error) {
+func (p *Pool) Connect(ctx context.Context, bucket string) (conn engineconn.KV, lost <-chan struct{}, err error) {
 	fresh, err := p.takeNew(bucket)
 	if err != nil {
 		return nil, nil, err

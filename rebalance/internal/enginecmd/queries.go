@@ -76,21 +76,21 @@ type Copy struct {
 }
 
 // Do implements [Command].
-func (c ReadCopy) Do(ctx context.Context, at Engine) (is Copy, err error) {
-	if is.State, err = at.VBucketState(ctx, c.VB); err != nil || is.State == mcbp.VBucketMissing {
-		return is, err
+func (c ReadCopy) Do(ctx context.Context, at Engine) (vbCopy Copy, err error) {
+	if vbCopy.State, err = at.VBucketState(ctx, c.VB); err != nil || vbCopy.State == mcbp.VBucketMissing {
+		return vbCopy, err
 	}
-	if is.History, err = at.FailoverLog(ctx, c.VB); err != nil {
-		return is, err
+	if vbCopy.History, err = at.FailoverLog(ctx, c.VB); err != nil {
+		return vbCopy, err
 	}
 	seqnos, err := at.VBucketSeqno(ctx, c.VB)
 	if errors.Is(err, mcbp.StatusNotMyVBucket) { // engines report a dead copy's seqnos only in the list of all copies
 		infos, err := at.VBuckets(ctx)
-		is.High, is.Persisted = infos[c.VB].HighSeqno, infos[c.VB].PersistedSeqno
-		return is, err
+		vbCopy.High, vbCopy.Persisted = infos[c.VB].HighSeqno, infos[c.VB].PersistedSeqno
+		return vbCopy, err
 	}
-	is.High, is.Persisted = seqnos.High, seqnos.Persisted
-	return is, err
+	vbCopy.High, vbCopy.Persisted = seqnos.High, seqnos.Persisted
+	return vbCopy, err
 }
 
 // ReadPosition asks for the position of a readable copy.
@@ -105,15 +105,15 @@ type Position struct {
 }
 
 // Do implements [Command].
-func (c ReadPosition) Do(ctx context.Context, at Engine) (is Position, err error) {
+func (c ReadPosition) Do(ctx context.Context, at Engine) (position Position, err error) {
 	seqnos, err := at.VBucketSeqno(ctx, c.VB)
 	if err != nil {
-		return is, err
+		return position, err
 	}
-	is.High = seqnos.High
-	return is, at.Stats(ctx, fmt.Sprintf("vbucket-seqno %d", c.VB), func(key, value string) {
+	position.High = seqnos.High
+	return position, at.Stats(ctx, fmt.Sprintf("vbucket-seqno %d", c.VB), func(key, value string) {
 		if seqno, ok := verify.PurgeSeqno(c.VB, key, value); ok {
-			is.Purged = seqno
+			position.Purged = seqno
 		}
 	})
 }
@@ -144,21 +144,21 @@ type Guest struct {
 }
 
 // Do implements [Command].
-func (c ReadGuest) Do(ctx context.Context, at Engine) (is Guest, err error) {
-	is.State = engineconn.MapOnly
+func (c ReadGuest) Do(ctx context.Context, at Engine) (guest Guest, err error) {
+	guest.State = engineconn.MapOnly
 	if c.Bucket != "" { // otherwise it is the list of nodes
 		server, err := at.Server()
 		if err != nil {
-			return is, err
+			return guest, err
 		}
-		if is.State, err = server.BucketState(ctx, c.Bucket); err != nil {
-			return is, err
+		if guest.State, err = server.BucketState(ctx, c.Bucket); err != nil {
+			return guest, err
 		}
 	}
-	if is.State == engineconn.MapOnly {
-		is.Map, _ = at.ClusterConfig(ctx) // even if this fails, a map can be sent to the node
+	if guest.State == engineconn.MapOnly {
+		guest.Map, _ = at.ClusterConfig(ctx) // even if this fails, a map can be sent to the node
 	}
-	return is, nil
+	return guest, nil
 }
 
 // ReadFeatures asks which of these features the engine supports for the bucket.
@@ -210,13 +210,13 @@ type Surveyed struct {
 }
 
 // Do implements [Command].
-func (Survey) Do(ctx context.Context, at Engine) (is Surveyed, err error) {
-	if is.Copies, err = at.VBuckets(ctx); err == nil {
-		is.Usage, err = health.ReadUsage(ctx, at)
-		is.Usage.Disk.Measure(at.Meter)
+func (Survey) Do(ctx context.Context, at Engine) (survey Surveyed, err error) {
+	if survey.Copies, err = at.VBuckets(ctx); err == nil {
+		survey.Usage, err = health.ReadUsage(ctx, at)
+		survey.Usage.Disk.Measure(at.Meter)
 		err = unlessNotOffered(err)
 	}
-	return is, err
+	return survey, err
 }
 
 // MeasureDisk asks for the file system that a bucket with this directory would use. The answer is zero unless an agent measures it.
@@ -229,35 +229,35 @@ func (c MeasureDisk) Do(_ context.Context, at Engine) (hoststat.Space, error) {
 	return at.Meter.Disk(c.Directory), nil
 }
 
-// ReadAdmission asks whether clients are let in. If they are not, it fails unless the bucket has been loaded from disk.
+// ReadAdmission asks whether clients are admitted. If they are not, it fails unless the bucket has been loaded from disk.
 type ReadAdmission struct{}
 
 // Admission is the answer to [ReadAdmission].
 type Admission struct {
 	Admits bool `json:"admits"`
-	// Load is the ID of the bucket's load, if it has one.
+	// Load is the ID of the bucket's incarnation, if it has one.
 	Load string `json:"load,omitempty"`
 	// DurableReplicas is the maximum number of replicas with which the engine accepts durable writes, 0 if it doesn't say.
 	DurableReplicas int `json:"durable_replicas,omitempty"`
 }
 
 // Do implements [Command].
-func (ReadAdmission) Do(ctx context.Context, at Engine) (is Admission, err error) {
-	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
-		return is, err
+func (ReadAdmission) Do(ctx context.Context, at Engine) (admission Admission, err error) {
+	if at.KV, admission.Load, err = at.Pin(ctx); err != nil {
+		return admission, err
 	}
-	if is.Admits, err = at.Admits(ctx); err == nil && !is.Admits {
+	if admission.Admits, err = at.Admits(ctx); err == nil && !admission.Admits {
 		err = engineconn.WarmedUp(ctx, at)
 	}
 	if err != nil {
-		return is, err
+		return admission, err
 	}
 	err = at.Stats(ctx, "config", func(key, value string) {
 		if key == "ep_sync_writes_max_allowed_replicas" {
-			is.DurableReplicas, _ = strconv.Atoi(value)
+			admission.DurableReplicas, _ = strconv.Atoi(value)
 		}
 	})
-	return is, unlessNotOffered(err)
+	return admission, unlessNotOffered(err)
 }
 
 // unlessNotOffered ignores that an engine lacks a statistic. Any other error must not be mistaken for a figure of 0.

@@ -69,10 +69,10 @@ func EachVBucket[T any](fence context.Context, items []T, f func(T) (uint16, err
 	return nil
 }
 
-// Shut disables traffic: the engine refuses stores, though not reads, deletes and touches. It has no effect on an engine that already does, as after a restart.
+// Shut disables traffic: the engine refuses writes, though not reads, deletes and touches. It has no effect on an engine that already does, as after a restart.
 type Shut struct{}
 
-// HasShut is the answer to [Shut]: whether clients were let in before, and the load and its copies if so.
+// HasShut is the answer to [Shut]: whether clients were admitted before, and the incarnation and its copies if so.
 type HasShut struct {
 	Load     string                    `json:"load,omitempty"`
 	Admitted bool                      `json:"admitted,omitempty"`
@@ -80,25 +80,25 @@ type HasShut struct {
 }
 
 // Do implements [Command].
-func (Shut) Do(ctx context.Context, at Engine) (is HasShut, err error) {
-	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
-		return is, err
+func (Shut) Do(ctx context.Context, at Engine) (result HasShut, err error) {
+	if at.KV, result.Load, err = at.Pin(ctx); err != nil {
+		return result, err
 	}
-	if is.Admitted, err = at.Admits(ctx); err != nil || !is.Admitted {
-		return is, err
+	if result.Admitted, err = at.Admits(ctx); err != nil || !result.Admitted {
+		return result, err
 	}
 	if err := at.DisableTraffic(ctx); err != nil {
 		return HasShut{}, err
 	}
-	is.Copies, _ = at.VBucketStates(ctx) // an error would hide that clients are now refused
-	return is, nil
+	result.Copies, _ = at.VBucketStates(ctx) // an error would hide that clients are now refused
+	return result, nil
 }
 
-// Admit enables traffic, which lets clients in.
+// Admit enables traffic, which admits clients.
 type Admit struct {
 	// Own are the only vbuckets that clients may write to here, nil for any.
 	Own []uint16 `json:"own"`
-	// Load is the ID of the load that had admitted clients before.
+	// Load is the ID of the incarnation that had admitted clients before.
 	Load string `json:"load,omitempty"`
 	// UUIDs are the expected UUIDs of some of these vbuckets. They reveal a crash if the agent or the engine has no incarnation ID.
 	UUIDs map[uint16]uint64 `json:"uuids,omitempty"`
@@ -109,7 +109,7 @@ var errStillActive = errors.New("the node might accept writes for vbuckets that 
 
 // Do implements [Command].
 func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
-	if at.KV, err = engineconn.PinLoad(ctx, at.KV, c.Load); err != nil {
+	if at.KV, err = engineconn.PinIncarnation(ctx, at.KV, c.Load); err != nil {
 		return none, err
 	}
 	if c.Own != nil {
@@ -117,11 +117,11 @@ func (c Admit) Do(ctx context.Context, at Engine) (none None, err error) {
 		if err != nil {
 			return none, err
 		}
-		for vb, is := range copies {
-			if (is.State == mcbp.VBucketActive || is.State == mcbp.VBucketPending) && !slices.Contains(c.Own, vb) {
+		for vb, info := range copies {
+			if (info.State == mcbp.VBucketActive || info.State == mcbp.VBucketPending) && !slices.Contains(c.Own, vb) {
 				return none, errStillActive
 			}
-			if uuid, known := c.UUIDs[vb]; known && is.State == mcbp.VBucketActive && is.UUID != uuid {
+			if uuid, known := c.UUIDs[vb]; known && info.State == mcbp.VBucketActive && info.UUID != uuid {
 				return none, engineconn.ErrRestarted
 			}
 		}
@@ -142,50 +142,50 @@ type Erase struct {
 // Erased is the answer to [Erase].
 type Erased struct {
 	Copies int `json:"copies"`
-	// Admitted means that this load had let clients in before, and must do so again.
+	// Admitted means that this incarnation had admitted clients before, and must do so again.
 	Admitted bool   `json:"admitted,omitempty"`
 	Load     string `json:"load,omitempty"`
 }
 
 // Do implements [Command].
-func (c Erase) Do(ctx context.Context, at Engine) (is Erased, err error) {
-	if is, err = c.empty(ctx, at); err != nil || !c.Delete {
-		return is, err
+func (c Erase) Do(ctx context.Context, at Engine) (result Erased, err error) {
+	if result, err = c.empty(ctx, at); err != nil || !c.Delete {
+		return result, err
 	}
 	server, err := at.Server()
 	if err != nil {
-		return is, err
+		return result, err
 	}
 	if err = server.DeleteBucket(ctx, c.Bucket); errors.Is(err, mcbp.StatusKeyNotFound) {
 		err = nil
 	}
-	return is, err
+	return result, err
 }
 
 // empty deletes all copies. Copies of a flushed bucket are created again in the same state, without documents.
-func (c Erase) empty(ctx context.Context, at Engine) (is Erased, err error) {
-	if at.KV, is.Load, err = at.Pin(ctx); err != nil {
-		return is, err
+func (c Erase) empty(ctx context.Context, at Engine) (result Erased, err error) {
+	if at.KV, result.Load, err = at.Pin(ctx); err != nil {
+		return result, err
 	}
 	if !c.Deleted {
-		if is.Admitted, err = at.Admits(ctx); err != nil {
-			return is, err
+		if result.Admitted, err = at.Admits(ctx); err != nil {
+			return result, err
 		}
-		if is.Admitted {
+		if result.Admitted {
 			if err := at.DisableTraffic(ctx); err != nil {
-				return is, err
+				return result, err
 			}
 		}
 	}
 	copies, err := at.VBucketStates(ctx)
 	if err != nil {
-		return is, err
+		return result, err
 	}
 	if _, err := (ReleaseSnapshots{}).Do(ctx, at); err != nil && !errors.Is(err, mcbp.StatusNoAccess) { // without the privilege, no snapshots can have been made
-		return is, err
+		return result, err
 	}
-	is.Copies = len(copies)
-	return is, EachVBucket(ctx, slices.Sorted(maps.Keys(copies)), func(vb uint16) (uint16, error) {
+	result.Copies = len(copies)
+	return result, EachVBucket(ctx, slices.Sorted(maps.Keys(copies)), func(vb uint16) (uint16, error) {
 		if err := at.DeleteVBucket(ctx, vb); err != nil || c.Deleted {
 			return vb, err
 		}

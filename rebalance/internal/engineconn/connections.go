@@ -37,7 +37,7 @@ func (c *Connections) Dial(find func(node string) (endpoint func() kv.Endpoint, 
 func (c *Connections) dial(node string, endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	s := sessionKV{
 		session: kv.NewSessionFrom(endpoint, bucket, log), owner: c, bucket: bucket,
-		load: new(atomic.Pointer[knownLoad]), admitted: new(atomic.Pointer[admission]),
+		incarnation: new(atomic.Pointer[knownIncarnation]), admitted: new(atomic.Pointer[admission]),
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -65,17 +65,17 @@ func Each[T any](nodes []string, f func(node string) (T, error)) (values map[str
 }
 
 // OnNodes calls f for all nodes in parallel and waits for all results. Failures are in a *[cluster.NodesError].
-func OnNodes[T any](nodes []string, doing string, f func(node string) (T, error)) (map[string]T, error) {
+func OnNodes[T any](nodes []string, activity string, f func(node string) (T, error)) (map[string]T, error) {
 	values, failed := Each(nodes, f)
-	return values, NodesError(doing, failed)
+	return values, NodesError(activity, failed)
 }
 
 // NodesError returns a *[cluster.NodesError], or nil if no node failed.
-func NodesError(doing string, failed Failed) error {
+func NodesError(activity string, failed Failed) error {
 	if len(failed) == 0 {
 		return nil
 	}
-	err := &cluster.NodesError{Doing: doing}
+	err := &cluster.NodesError{Doing: activity}
 	for _, node := range slices.Sorted(maps.Keys(failed)) {
 		err.Failed = append(err.Failed, &cluster.NodeError{Node: node, Err: failed[node]})
 	}

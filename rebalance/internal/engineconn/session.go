@@ -37,7 +37,7 @@ type KV interface {
 	Warm(ctx context.Context) (bool, error)
 	EnableTraffic(ctx context.Context) error
 	DisableTraffic(ctx context.Context) error
-	// Admits reports whether clients are let in. After a restart they are not.
+	// Admits reports whether clients are admitted. After a restart they are not.
 	Admits(ctx context.Context) (bool, error)
 	// Connected connects if necessary. lost is closed when the connection breaks.
 	Connected(ctx context.Context) (lost <-chan struct{}, err error)
@@ -53,9 +53,9 @@ type KV interface {
 	// Manifest and SetManifest read and set the bucket's collections manifest.
 	Manifest(ctx context.Context) (kv.Manifest, error)
 	SetManifest(ctx context.Context, m kv.Manifest) error
-	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and the ID of the bucket's load behind it. The ID is
-	// empty if the load has none. The view needs no closing.
-	Pin(ctx context.Context) (pinned KV, load string, err error)
+	// Pin returns a view of the current connection whose calls fail instead of reconnecting, and the ID of the bucket's incarnation behind it. The ID is
+	// empty if the incarnation has none. The view needs no closing.
+	Pin(ctx context.Context) (pinned KV, incarnation string, err error)
 	// Client returns the current connection.
 	Client(ctx context.Context) (*kv.Client, error)
 	// Reset closes the connection, so that every call on it fails.
@@ -70,16 +70,16 @@ type Dial func(node, bucket string) (KV, error)
 type sessionKV struct {
 	session *kv.Session
 	// pinned is the only connection to use, unless it is nil.
-	pinned *kv.Client
-	load   *atomic.Pointer[knownLoad]
-	// admitted is set once the node was seen to let clients in.
+	pinned      *kv.Client
+	incarnation *atomic.Pointer[knownIncarnation]
+	// admitted is set once the node was seen to admit clients.
 	admitted *atomic.Pointer[admission]
 	// owner tracks this connection with the others of the process.
 	owner  *Connections
 	bucket string
 }
 
-// admission records that a node lets clients in. It is valid until the connection breaks or clients are refused again.
+// admission records that a node admits clients. It is valid until the connection breaks or clients are refused again.
 type admission struct {
 	client *kv.Client
 	shut   int64
@@ -90,8 +90,8 @@ func New(endpoint func() kv.Endpoint, bucket string, log *slog.Logger) KV {
 	return new(Connections).dial("", endpoint, bucket, log)
 }
 
-// through calls f with the current connection.
-func through[T any](ctx context.Context, s sessionKV, f func(*kv.Client) (T, error)) (value T, err error) {
+// withClient calls f with the current connection.
+func withClient[T any](ctx context.Context, s sessionKV, f func(*kv.Client) (T, error)) (value T, err error) {
 	client, err := s.Client(ctx)
 	if err != nil {
 		return value, err
@@ -100,7 +100,7 @@ func through[T any](ctx context.Context, s sessionKV, f func(*kv.Client) (T, err
 }
 
 func (s sessionKV) do(ctx context.Context, f func(*kv.Client) error) error {
-	_, err := through(ctx, s, func(c *kv.Client) (struct{}, error) { return struct{}{}, f(c) })
+	_, err := withClient(ctx, s, func(c *kv.Client) (struct{}, error) { return struct{}{}, f(c) })
 	return err
 }
 
@@ -109,7 +109,7 @@ func (s sessionKV) SetVBucket(ctx context.Context, vb uint16, state mcbp.VBucket
 }
 
 func (s sessionKV) VBucketState(ctx context.Context, vb uint16) (mcbp.VBucketState, error) {
-	return through(ctx, s, func(c *kv.Client) (mcbp.VBucketState, error) { return c.VBucketState(ctx, vb) })
+	return withClient(ctx, s, func(c *kv.Client) (mcbp.VBucketState, error) { return c.VBucketState(ctx, vb) })
 }
 
 func (s sessionKV) DeleteVBucket(ctx context.Context, vb uint16) error {
@@ -117,15 +117,15 @@ func (s sessionKV) DeleteVBucket(ctx context.Context, vb uint16) error {
 }
 
 func (s sessionKV) VBuckets(ctx context.Context) (map[uint16]kv.VBucketInfo, error) {
-	return through(ctx, s, func(c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBuckets(ctx) })
+	return withClient(ctx, s, func(c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBuckets(ctx) })
 }
 
 func (s sessionKV) VBucketStates(ctx context.Context) (map[uint16]kv.VBucketInfo, error) {
-	return through(ctx, s, func(c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBucketStates(ctx) })
+	return withClient(ctx, s, func(c *kv.Client) (map[uint16]kv.VBucketInfo, error) { return c.VBucketStates(ctx) })
 }
 
 func (s sessionKV) VBucketSeqno(ctx context.Context, vb uint16) (kv.SeqnoInfo, error) {
-	return through(ctx, s, func(c *kv.Client) (kv.SeqnoInfo, error) { return c.VBucketSeqno(ctx, vb) })
+	return withClient(ctx, s, func(c *kv.Client) (kv.SeqnoInfo, error) { return c.VBucketSeqno(ctx, vb) })
 }
 
 func (s sessionKV) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64) error {
@@ -133,11 +133,11 @@ func (s sessionKV) SeqnoPersistence(ctx context.Context, vb uint16, seqno uint64
 }
 
 func (s sessionKV) TakeoverEstimate(ctx context.Context, vb uint16, conn string) (kv.Estimate, error) {
-	return through(ctx, s, func(c *kv.Client) (kv.Estimate, error) { return c.TakeoverEstimate(ctx, vb, conn) })
+	return withClient(ctx, s, func(c *kv.Client) (kv.Estimate, error) { return c.TakeoverEstimate(ctx, vb, conn) })
 }
 
 func (s sessionKV) FailoverLog(ctx context.Context, vb uint16) ([]kv.FailoverEntry, error) {
-	return through(ctx, s, func(c *kv.Client) ([]kv.FailoverEntry, error) { return c.FailoverLog(ctx, vb) })
+	return withClient(ctx, s, func(c *kv.Client) ([]kv.FailoverEntry, error) { return c.FailoverLog(ctx, vb) })
 }
 
 func (s sessionKV) CreateBucket(ctx context.Context, name, config string) error {
@@ -156,7 +156,7 @@ func (s sessionKV) SetQuota(ctx context.Context, bytes int64) error {
 const MapOnly = "map only"
 
 func (s sessionKV) BucketState(ctx context.Context, name string) (string, error) {
-	details, err := through(ctx, s, func(c *kv.Client) (kv.BucketDetails, error) { return c.BucketDetails(ctx, name) })
+	details, err := withClient(ctx, s, func(c *kv.Client) (kv.BucketDetails, error) { return c.BucketDetails(ctx, name) })
 	if errors.Is(err, mcbp.StatusKeyNotFound) {
 		return "", nil
 	}
@@ -167,7 +167,7 @@ func (s sessionKV) BucketState(ctx context.Context, name string) (string, error)
 }
 
 func (s sessionKV) Warm(ctx context.Context) (bool, error) {
-	warmup, err := through(ctx, s, func(c *kv.Client) (kv.Warmup, error) { return c.Warmup(ctx) })
+	warmup, err := withClient(ctx, s, func(c *kv.Client) (kv.Warmup, error) { return c.Warmup(ctx) })
 	if warmup.OutOfMemory {
 		return false, ErrWarmupOOM
 	}
@@ -195,7 +195,7 @@ func (s sessionKV) DisableTraffic(ctx context.Context) error {
 
 func (s sessionKV) Admits(ctx context.Context) (bool, error) {
 	shut := s.owner.shut.Load()
-	return through(ctx, s, func(c *kv.Client) (bool, error) {
+	return withClient(ctx, s, func(c *kv.Client) (bool, error) {
 		if last := s.admitted.Load(); last != nil && *last == (admission{c, shut}) {
 			return true, nil
 		}
@@ -213,7 +213,7 @@ func (s sessionKV) Admits(ctx context.Context) (bool, error) {
 }
 
 func (s sessionKV) Connected(ctx context.Context) (<-chan struct{}, error) {
-	return through(ctx, s, func(c *kv.Client) (<-chan struct{}, error) { return c.Done(), nil })
+	return withClient(ctx, s, func(c *kv.Client) (<-chan struct{}, error) { return c.Done(), nil })
 }
 
 func (s sessionKV) SetClusterConfig(ctx context.Context, bucket string, epoch, rev int64, config []byte) error {
@@ -221,7 +221,7 @@ func (s sessionKV) SetClusterConfig(ctx context.Context, bucket string, epoch, r
 }
 
 func (s sessionKV) ClusterConfig(ctx context.Context) ([]byte, error) {
-	return through(ctx, s, func(c *kv.Client) ([]byte, error) { return c.ClusterConfig(ctx) })
+	return withClient(ctx, s, func(c *kv.Client) ([]byte, error) { return c.ClusterConfig(ctx) })
 }
 
 func (s sessionKV) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Feature, error) {
@@ -229,11 +229,11 @@ func (s sessionKV) Features(ctx context.Context, want []mcbp.Feature) ([]mcbp.Fe
 }
 
 func (s sessionKV) VBucketFiles(ctx context.Context) (map[uint16]kv.FileSize, error) {
-	return through(ctx, s, func(c *kv.Client) (map[uint16]kv.FileSize, error) { return c.VBucketFiles(ctx) })
+	return withClient(ctx, s, func(c *kv.Client) (map[uint16]kv.FileSize, error) { return c.VBucketFiles(ctx) })
 }
 
 func (s sessionKV) FileSize(ctx context.Context, vb uint16) (uint64, error) {
-	return through(ctx, s, func(c *kv.Client) (uint64, error) { return c.FileSize(ctx, vb) })
+	return withClient(ctx, s, func(c *kv.Client) (uint64, error) { return c.FileSize(ctx, vb) })
 }
 
 func (s sessionKV) Compact(ctx context.Context, vb uint16, purge time.Time) error {
@@ -241,7 +241,7 @@ func (s sessionKV) Compact(ctx context.Context, vb uint16, purge time.Time) erro
 }
 
 func (s sessionKV) Manifest(ctx context.Context) (kv.Manifest, error) {
-	return through(ctx, s, func(c *kv.Client) (kv.Manifest, error) { return c.Manifest(ctx) })
+	return withClient(ctx, s, func(c *kv.Client) (kv.Manifest, error) { return c.Manifest(ctx) })
 }
 
 func (s sessionKV) SetManifest(ctx context.Context, m kv.Manifest) error {

@@ -257,27 +257,27 @@ func (e *Eraser) complete(ctx context.Context, erasure store.Erasure, node strin
 	return nil
 }
 
-func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) (is enginecmd.Erased, err error) {
+func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) (result enginecmd.Erased, err error) {
 	// A restarted engine has no buckets, but still has their files. It must open the bucket to delete them.
 	opened, err := enginecmd.CreateBucket(ctx, e.Send, node, enginecmd.Create{Bucket: erasure.Bucket, Config: erasure.Config})
 	if err != nil {
-		return is, err
+		return result, err
 	}
 	if uuid := publish.Parse(opened.Map, erasure.Bucket).UUID; opened.Found && uuid != "" && uuid != erasure.UUID {
-		return is, nil // this is a new bucket with the same name: keep it
+		return result, nil // this is a new bucket with the same name: keep it
 	}
 	if opened.State != "" {
-		return is, fmt.Errorf("the bucket is %s", opened.State)
+		return result, fmt.Errorf("the bucket is %s", opened.State)
 	}
 	if err := e.EndReplications(ctx, erasure.Bucket, node); err != nil {
-		return is, err
+		return result, err
 	}
 	// If the bucket was only opened to erase it, it is deleted again, and recreated when it is needed.
 	order := enginecmd.Erase{Bucket: erasure.Bucket, Delete: erasure.Deleted || !opened.Found, Deleted: erasure.Deleted}
 	if !erasure.Deleted {
 		doc, err := e.Buckets.Get(ctx, erasure.Bucket)
 		if err != nil {
-			return is, err
+			return result, err
 		}
 		loss := cluster.PossibleLoss{Since: erasure.Flushed, Reason: "the active was out of reach during the flush, and was only erased later"}
 		for vb, chain := range doc.Map {
@@ -290,7 +290,7 @@ func (e *Eraser) erase(ctx context.Context, erasure store.Erasure, node string) 
 		}
 		if len(loss.VBuckets) > 0 {
 			if err := e.Losing(ctx, doc, loss); err != nil {
-				return is, err
+				return result, err
 			}
 		}
 	}

@@ -29,7 +29,7 @@ func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, 
 		_, err := f.assess(ctx, request, forecast)
 		return err
 	}
-	known, err := f.known(ctx, request)
+	known, err := f.knownFacts(ctx, request)
 	if err != nil {
 		return err
 	}
@@ -39,7 +39,7 @@ func (f *Failovers) admit(ctx context.Context, request cluster.FailoverRequest, 
 // assess gathers the facts, and returns either a refusal or the report that a failover would produce now. Unless forecast is set, it records the
 // state of the copies for the failover that follows.
 func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest, forecast bool) (*cluster.FailoverReport, error) {
-	known, err := f.known(ctx, request)
+	known, err := f.knownFacts(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 		known.losses[b.Name] = b.Losses
 	}
 	if known.verdict() == nil && !request.AllowUnsafe { // this takes seconds, so it comes last
-		if known.serving, err = f.serving(ctx, request.Nodes); err != nil {
+		if known.serving, err = f.servingNodes(ctx, request.Nodes); err != nil {
 			return nil, err
 		}
 	}
@@ -72,7 +72,7 @@ func (f *Failovers) assess(ctx context.Context, request cluster.FailoverRequest,
 // can't be failed over, and fails if none may be. Unless forecast is set, it records the state of
 // the copies for [Failovers.Execute].
 func (f *Failovers) CheckEach(ctx context.Context, request cluster.FailoverRequest, scope Scope, forecast bool) (map[string]error, error) {
-	known, err := f.known(ctx, request)
+	known, err := f.knownFacts(ctx, request)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (f *Failovers) CheckEach(ctx context.Context, request cluster.FailoverReque
 	if len(refused) > 0 && len(refused) == len(scope) { // the last check may take seconds
 		return refused, nil
 	}
-	serving, err := f.serving(ctx, request.Nodes)
+	serving, err := f.servingNodes(ctx, request.Nodes)
 	if err == nil && len(serving) > 0 {
 		err = &cluster.StillServing{Nodes: serving}
 	}
@@ -116,9 +116,9 @@ func (f *Failovers) dryRuns(ctx context.Context, known *facts, scope Scope, fore
 	}), ctx.Err()
 }
 
-// stored returns the facts that the store has. An operator's request covers all buckets of its own
+// storedFacts returns the facts that the store has. An operator's request covers all buckets of its own
 // nodes, but not the buckets that wait for other nodes.
-func (f *Failovers) stored(request cluster.FailoverRequest, docs []store.BucketDoc) *facts {
+func (f *Failovers) storedFacts(request cluster.FailoverRequest, docs []store.BucketDoc) *facts {
 	known := &facts{
 		request: request, docs: docs, active: settings.NamesOf(f.Members.Active()), failedOver: settings.NamesOf(f.Members.FailedOver()),
 		statuses: map[string]cluster.NodeStatus{}, spared: map[string][]string{}, losses: map[string][]cluster.PossibleLoss{},
@@ -132,8 +132,8 @@ func (f *Failovers) stored(request cluster.FailoverRequest, docs []store.BucketD
 	return known
 }
 
-// known returns the facts that are available without querying the copies.
-func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) (*facts, error) {
+// knownFacts returns the facts that are available without querying the copies.
+func (f *Failovers) knownFacts(ctx context.Context, request cluster.FailoverRequest) (*facts, error) {
 	if len(request.Nodes) == 0 {
 		return nil, errNoNodes
 	}
@@ -144,7 +144,7 @@ func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) 
 	if err != nil {
 		return nil, err
 	}
-	known := f.stored(request, docs)
+	known := f.storedFacts(request, docs)
 	for _, node := range slices.Concat(known.active, known.failedOver) {
 		known.statuses[node] = nodes.NodeStatus(f.Health.Node(node))
 	}
@@ -158,24 +158,24 @@ func (f *Failovers) known(ctx context.Context, request cluster.FailoverRequest) 
 
 // KnownLosses returns what a failover of nodes would lose, or nil. It uses the last poll of the copies, and queries no node.
 func (f *Failovers) KnownLosses(ctx context.Context, docs []store.BucketDoc, nodes []string) (_ *cluster.UnsafeFailover, err error) {
-	known := f.stored(cluster.FailoverRequest{Nodes: nodes}, docs)
+	known := f.storedFacts(cluster.FailoverRequest{Nodes: nodes}, docs)
 	for _, doc := range docs {
-		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, known.leaving(doc.Name), f.up); err != nil {
+		if known.losses[doc.Name], err = f.Repairer.KnownLosses(ctx, doc, known.leavingNodes(doc.Name), f.up); err != nil {
 			return nil, err
 		}
 	}
-	return known.unsafe(), nil
+	return known.unacceptedLosses(), nil
 }
 
 func (f *Failovers) up(node string) bool { return f.Health.Node(node).State != cluster.NodeDown }
 
-// serving returns those of nodes that may keep serving clients after a failover, because their agents can't be reached.
-func (f *Failovers) serving(ctx context.Context, nodes []string) (serving []string, err error) {
+// servingNodes returns those of nodes that may keep serving clients after a failover, because their agents can't be reached.
+func (f *Failovers) servingNodes(ctx context.Context, nodes []string) (serving []string, err error) {
 	err = f.poll(ctx, func() (sure bool) {
 		serving, sure = nil, true
 		for _, name := range nodes {
-			if is := f.Health.Node(name); is.State != cluster.NodeDown && f.Router.AgentUnreachable(ctx, name) {
-				serving, sure = append(serving, name), sure && is.Problem == cluster.NodeNoAgent
+			if node := f.Health.Node(name); node.State != cluster.NodeDown && f.Router.AgentUnreachable(ctx, name) {
+				serving, sure = append(serving, name), sure && node.Problem == cluster.NodeNoAgent
 			}
 		}
 		return sure

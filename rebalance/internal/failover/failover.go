@@ -66,7 +66,7 @@ func (f *Failovers) Run(ctx context.Context, request cluster.FailoverRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return f.Execute(ctx, request, f.stored(request, docs).scope(), nil)
+	return f.Execute(ctx, request, f.storedFacts(request, docs).scope(), nil)
 }
 
 // Execute carries out a failover that has been checked. The failover is recorded in the store before

@@ -30,9 +30,9 @@ type facts struct {
 	serving []string
 }
 
-// leaving returns the nodes that the failover removes from a bucket. These include the nodes of
+// leavingNodes returns the nodes that the failover removes from a bucket. These include the nodes of
 // incomplete earlier failovers, which this one completes.
-func (f *facts) leaving(bucket string) []string {
+func (f *facts) leavingNodes(bucket string) []string {
 	return lists.Exclude(lists.Union(f.request.Nodes, f.failedOver), f.spared[bucket]...)
 }
 
@@ -40,7 +40,7 @@ func (f *facts) leaving(bucket string) []string {
 func (f *facts) scope() Scope {
 	scope := Scope{}
 	for _, doc := range f.docs {
-		leaving := f.leaving(doc.Name)
+		leaving := f.leavingNodes(doc.Name)
 		if slices.ContainsFunc(lists.Intersect(f.request.Nodes, leaving), func(node string) bool { return catalog.Needs(doc, node) }) {
 			scope[doc.Name] = Part{Nodes: leaving}
 		}
@@ -77,7 +77,7 @@ func (f *facts) verdict() error {
 	case f.request.AllowUnsafe:
 		return nil
 	}
-	if unsafe := f.unsafe(); unsafe != nil {
+	if unsafe := f.unacceptedLosses(); unsafe != nil {
 		return unsafe
 	}
 	if len(f.serving) > 0 {
@@ -86,11 +86,11 @@ func (f *facts) verdict() error {
 	return nil
 }
 
-// unsafe returns the losses that the request has not accepted, or nil.
-func (f *facts) unsafe() *cluster.UnsafeFailover {
+// unacceptedLosses returns the losses that the request has not accepted, or nil.
+func (f *facts) unacceptedLosses() *cluster.UnsafeFailover {
 	unsafe := &cluster.UnsafeFailover{Nodes: f.request.Nodes, Lost: map[string][]uint16{}, Incomplete: map[string][]cluster.PossibleLoss{}}
 	for _, doc := range f.docs {
-		nodes := lists.Intersect(f.leaving(doc.Name), doc.Map.Nodes())
+		nodes := lists.Intersect(f.leavingNodes(doc.Name), doc.Map.Nodes())
 		unsafe.Nodes = lists.Union(unsafe.Nodes, nodes)
 		for vb, chain := range doc.Map {
 			if len(chain.Members()) > 0 && len(lists.Exclude(chain, nodes...)) == 0 {

@@ -27,9 +27,9 @@ func (m Memory) IsFullOfTombstones() bool {
 	return m.Used > m.Quota/10*7 && m.Ephemeral.Tombstones >= m.Used/2
 }
 
-func (f statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephemeral) {
-	age, err := strconv.ParseInt(f["ep_ephemeral_metadata_purge_age"], 10, 32)
-	if err != nil || f["ep_bucket_type"] != "ephemeral" {
+func (s statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephemeral) {
+	age, err := strconv.ParseInt(s["ep_ephemeral_metadata_purge_age"], 10, 32)
+	if err != nil || s["ep_bucket_type"] != "ephemeral" {
 		return e
 	}
 	e.TombstoneAge = time.Duration(age) * time.Second
@@ -42,7 +42,7 @@ func (f statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 	if m.Ejects != EjectsDocuments {
 		return e
 	}
-	e.LowWatermark, e.HighWatermark = f.percentage("ep_mem_low_wat_percent"), f.percentage("ep_mem_high_wat_percent")
+	e.LowWatermark, e.HighWatermark = s.percentage("ep_mem_low_wat_percent"), s.percentage("ep_mem_high_wat_percent")
 	e.Unevictable = m.Used
 	if actives := number("vb_active_num"); actives > 0 {
 		share := number("ep_mem_low_wat") / inAllCopies("num") * actives
@@ -52,8 +52,8 @@ func (f statistics) ephemeral(m Memory, number func(key string) uint64) (e Ephem
 }
 
 // percentage converts a fraction. It returns 0 if the engine doesn't report a number.
-func (f statistics) percentage(key string) int {
-	fraction, _ := strconv.ParseFloat(f[key], 64)
+func (s statistics) percentage(key string) int {
+	fraction, _ := strconv.ParseFloat(s[key], 64)
 	return int(math.Round(100 * fraction))
 }
 

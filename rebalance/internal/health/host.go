@@ -37,7 +37,7 @@ func (r reading) clockOffset() time.Duration {
 
 // DiskSpace returns the file system of the node's buckets that has the least room, or that of the engine's folder if the node has no
 // buckets. Its Size is 0 if only the free space is known.
-func (n Node) DiskSpace() (is hoststat.Space, known bool) {
+func (n Node) DiskSpace() (space hoststat.Space, known bool) {
 	if n.DiskFreeKnown {
 		return hoststat.Space{Size: n.DiskSize, Free: n.DiskFree}, true
 	}

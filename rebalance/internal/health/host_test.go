@@ -59,8 +59,8 @@ func TestWarnings(t *testing.T) {
 
 func TestASlowResponseIsNotClockSkew(t *testing.T) {
 	asked := newClinic().now
-	for said, want := range map[int]int{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
-		r := reading{hoststat.Report{Time: asked.Add(time.Duration(said) * time.Second)}, asked, asked.Add(3 * time.Second)}
+	for output, want := range map[int]int{0: 0, 2: 0, 3: 0, 8: 5, -4: -4} {
+		r := reading{hoststat.Report{Time: asked.Add(time.Duration(output) * time.Second)}, asked, asked.Add(3 * time.Second)}
 		assert.Equal(t, time.Duration(want)*time.Second, r.clockOffset())
 	}
 }
@@ -73,21 +73,21 @@ func TestACleanStopIsNotFlapping(t *testing.T) {
 		if clean {
 			stopped = c.now.Add(offset)
 		}
-		c.lost("n1", c.now)
+		c.handleDisconnect("n1", c.now)
 		c.pass(2*time.Second, c.refuses)
-		c.is(t, cluster.NodeDown, cluster.NodeRefused)
+		c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 		c.pass(20*time.Second, func() {
-			c.measured("n1", reading{hoststat.Report{Time: c.now.Add(offset), Stopped: stopped}, c.now, c.now})
+			c.handleMeasurement("n1", reading{hoststat.Report{Time: c.now.Add(offset), Stopped: stopped}, c.now, c.now})
 			c.answers()
 		})
 	}
 	c.pass(time.Minute, c.answers)
 	for _, clean := range []bool{true, true, true, false, true, false, true} {
 		restart(clean)
-		c.is(t, cluster.NodeUp, "")
+		c.expect(t, cluster.NodeUp, "")
 	}
 	restart(false)
-	c.is(t, cluster.NodeUp, cluster.NodeFlapping)
+	c.expect(t, cluster.NodeUp, cluster.NodeFlapping)
 }
 
 func TestAShutdownIsRememberedUntilTheNodeIsUp(t *testing.T) {
@@ -95,8 +95,8 @@ func TestAShutdownIsRememberedUntilTheNodeIsUp(t *testing.T) {
 	for _, stopping := range []bool{true, false} {
 		c.pass(time.Minute, c.answers)
 		assert.False(t, c.nodes["n1"].Stopping)
-		c.lost("n1", c.now)
-		c.take(c.failed("n1", Trouble{Problem: cluster.NodeRefused, Stopping: stopping}, c.now))
+		c.handleDisconnect("n1", c.now)
+		c.take(c.handleConnectFailure("n1", Trouble{Problem: cluster.NodeRefused, Stopping: stopping}, c.now))
 		c.pass(10*time.Second, c.refuses) // its agent no longer knows, or is gone too
 		assert.Equal(t, stopping, c.nodes["n1"].Stopping)
 	}
@@ -115,10 +115,10 @@ func TestBothPoolsOfConnectionsAreRead(t *testing.T) {
 func TestANodeWithoutBucketsIsFullIfItsDiskIs(t *testing.T) {
 	m, now := newMachine(5*time.Second), time.Unix(1000, 0)
 	m.tick([]string{"n1"}, now)
-	m.opened("n1", "8.0.1", now)
+	m.handleOpened("n1", "8.0.1", now)
 	for free, want := range map[uint64]cluster.NodeProblem{0: cluster.NodeFull, gib / 100: ""} {
-		m.measured("n1", reading{Report: hoststat.Report{Disk: hoststat.Space{Size: gib, Free: free}}})
-		m.inspected("n1", nil, map[string]Usage{}, nil, now)
+		m.handleMeasurement("n1", reading{Report: hoststat.Report{Disk: hoststat.Space{Size: gib, Free: free}}})
+		m.handleInspection("n1", nil, map[string]Usage{}, nil, now)
 		assert.Equal(t, want, m.nodes["n1"].Problem)
 	}
 }

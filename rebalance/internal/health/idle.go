@@ -75,9 +75,9 @@ func (u *usageReader) read(ctx context.Context, engine bucketReader, buckets []s
 	}
 	u.others = newest.allRequests - u.requests()
 	all := make(map[string]Usage, len(buckets))
-	for name, is := range u.last {
-		is.Connections = newest.Connections
-		all[name] = is.Usage
+	for name, reading := range u.last {
+		reading.Connections = newest.Connections
+		all[name] = reading.Usage
 	}
 	return all, nil
 }
@@ -98,8 +98,8 @@ func (u *usageReader) due(buckets []string) (due, idle []string) {
 }
 
 func (u *usageReader) requests() (sum uint64) {
-	for _, is := range u.last {
-		sum += is.requests
+	for _, reading := range u.last {
+		sum += reading.requests
 	}
 	return sum
 }
@@ -107,8 +107,8 @@ func (u *usageReader) requests() (sum uint64) {
 // update reads a bucket, unless it has had no requests, and its copies and its counters of failures are unchanged.
 func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket string, unrequested bool) error {
 	was, known := u.last[bucket]
-	is := usageReading{since: engine.idleSince(ctx, bucket)}
-	if unrequested && is.since.Equal(was.since) {
+	reading := usageReading{since: engine.idleSince(ctx, bucket)}
+	if unrequested && reading.since.Equal(was.since) {
 		// Backups and other DCP clients also read from disk, but the engine doesn't count their requests.
 		if stats, err := engine.failures(ctx, bucket); err == nil && stats.failures() == was.failures { // otherwise the reading reports any error
 			return nil
@@ -116,17 +116,17 @@ func (u *usageReader) update(ctx context.Context, engine bucketReader, bucket st
 	}
 	stats, err := engine.stats(ctx, bucket)
 	if err == nil {
-		is.Usage, err = stats.usage()
+		reading.Usage, err = stats.usage()
 	}
 	if err != nil {
 		return err
 	}
 	u.count++
 	var counted bool
-	is.number, is.failures = u.count, stats.failures()
-	is.requests, is.allRequests, counted = stats.requests()
-	is.idle = known && counted && !is.since.IsZero() && is.idleSince(was)
-	u.last[bucket] = is
+	reading.number, reading.failures = u.count, stats.failures()
+	reading.requests, reading.allRequests, counted = stats.requests()
+	reading.idle = known && counted && !reading.since.IsZero() && reading.idleSince(was)
+	u.last[bucket] = reading
 	return nil
 }
 

@@ -40,16 +40,16 @@ func newCountingEngine(t *testing.T) *countingEngine {
 
 func (e *countingEngine) stats(_ context.Context, bucket string) (statistics, error) {
 	e.readings = append(e.readings, bucket)
-	said := statistics{"cmd_total_ops": fmt.Sprint(e.requests)}
+	output := statistics{"cmd_total_ops": fmt.Sprint(e.requests)}
 	for key, value := range e.buckets[bucket] {
-		said[key] = fmt.Sprint(value)
+		output[key] = fmt.Sprint(value)
 	}
-	return said, nil
+	return output, nil
 }
 
 func (e *countingEngine) failures(_ context.Context, bucket string) (statistics, error) {
-	is := e.buckets[bucket]
-	return statistics{"ep_data_read_failed": fmt.Sprint(is["ep_data_read_failed"]), "ep_data_write_failed": fmt.Sprint(is["ep_data_write_failed"])}, nil
+	current := e.buckets[bucket]
+	return statistics{"ep_data_read_failed": fmt.Sprint(current["ep_data_read_failed"]), "ep_data_write_failed": fmt.Sprint(current["ep_data_write_failed"])}, nil
 }
 
 func (e *countingEngine) idleSince(_ context.Context, bucket string) time.Time {
@@ -71,8 +71,8 @@ func (e *countingEngine) check() []string {
 	require.NoError(e.t, err)
 	read := e.readings
 	for _, name := range e.names {
-		said, _ := e.stats(e.t.Context(), name)
-		actual, err := said.usage()
+		output, _ := e.stats(e.t.Context(), name)
+		actual, err := output.usage()
 		require.NoError(e.t, err)
 		require.Equal(e.t, actual, all[name], name)
 	}
@@ -98,11 +98,11 @@ func TestIdleBucketsAreReadInTurn(t *testing.T) {
 }
 
 func TestNoFaultOfAnIdleBucketIsMissed(t *testing.T) {
-	e, dice, readings := newCountingEngine(t), seeds.Rand(), 0
+	e, rng, readings := newCountingEngine(t), seeds.Rand(), 0
 	const checks = 2000
 	for range checks {
-		bucket := e.names[dice.IntN(len(e.names))]
-		switch dice.IntN(40) {
+		bucket := e.names[rng.IntN(len(e.names))]
+		switch rng.IntN(40) {
 		case 0:
 			e.request(bucket, "cmd_lookup", "cmd_get", "ep_data_read_failed")
 		case 1:
@@ -113,7 +113,7 @@ func TestNoFaultOfAnIdleBucketIsMissed(t *testing.T) {
 		case 3: // a request for no bucket
 			e.requests++
 		case 4: // a backup, or a new state that can't be saved
-			e.buckets[bucket][[]string{"ep_data_read_failed", "ep_data_write_failed"}[dice.IntN(2)]]++
+			e.buckets[bucket][[]string{"ep_data_read_failed", "ep_data_write_failed"}[rng.IntN(2)]]++
 		}
 		readings += len(e.check())
 	}

@@ -57,7 +57,7 @@ type node struct {
 	// connected means that there is a connection for health checks. since is when it was opened.
 	connected bool
 	since     time.Time
-	// asking means that a check, or an attempt to connect, is under way. asked is the start of the first one since the last answer.
+	// asking means that a check, or an attempt to connect, is in progress. asked is the start of the first one since the last answer.
 	asking bool
 	asked  time.Time
 	// heard is when the node last sent a byte on any connection.
@@ -86,7 +86,7 @@ type bucketCheck struct {
 	// unloadable is set if a bucket could not be loaded completely.
 	unloadable Trouble
 	// signs has the failure counters of each bucket.
-	signs map[string]signs
+	signs map[string]failureCounters
 }
 
 type unready struct {
@@ -94,8 +94,8 @@ type unready struct {
 	since   time.Time
 }
 
-// silent reports whether the problem is a lack of answers, so that the node may still be running.
-func (e Trouble) silent() bool {
+// isSilent reports whether the problem is a lack of answers, so that the node may still be running.
+func (e Trouble) isSilent() bool {
 	return e.Problem == cluster.NodeUnreachable || e.Problem == cluster.NodeFrozen || e.Problem == cluster.NodeNoAgent
 }
 
@@ -129,7 +129,7 @@ func (m *machine) tick(names []string, now time.Time) (effects []effect) {
 	m.discountSuspension(now)
 	m.follow(names, now)
 	for _, name := range names {
-		effects = append(effects, m.judge(m.nodes[name], now)...)
+		effects = append(effects, m.updateState(m.nodes[name], now)...)
 	}
 	return append(append(effects, m.ask(now)...), m.inspect(now)...)
 }
@@ -230,15 +230,15 @@ func (m *machine) needsLastHeard(now time.Time) bool {
 	return false
 }
 
-// heard records that a node has sent something.
-func (m *machine) heard(name string, at time.Time) {
+// recordTraffic records that a node has sent something.
+func (m *machine) recordTraffic(name string, at time.Time) {
 	if n := m.nodes[name]; n != nil && at.After(n.heard) {
 		n.heard = at
 	}
 }
 
-// opened handles a new connection and the node's first answer.
-func (m *machine) opened(name, version string, now time.Time) []effect {
+// handleOpened handles a new connection and the node's first answer.
+func (m *machine) handleOpened(name, version string, now time.Time) []effect {
 	n := m.nodes[name]
 	if n.State == cluster.NodeUp { // a new connection is the only sign of a quick restart
 		n.interrupted = n.heard
@@ -247,11 +247,11 @@ func (m *machine) opened(name, version string, now time.Time) []effect {
 	n.failure, n.failures = Trouble{}, 0
 	n.buckets, n.Machine = bucketCheck{next: now}, Machine{}
 	n.buckets.running = true
-	return append(m.answered(name, now), inspect{Name: name})
+	return append(m.handleAnswer(name, now), inspect{Name: name})
 }
 
-// answered handles the answer to a check.
-func (m *machine) answered(name string, now time.Time) []effect {
+// handleAnswer handles the answer to a check.
+func (m *machine) handleAnswer(name string, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]
 	if n == nil || !n.connected {
@@ -259,11 +259,11 @@ func (m *machine) answered(name string, now time.Time) []effect {
 	}
 	n.asking, n.asked = false, time.Time{}
 	n.heard, n.next = now, now.Add(m.interval)
-	return m.judge(n, now)
+	return m.updateState(n, now)
 }
 
-// lost handles the end of a connection. Only the next attempt to connect shows the cause. It starts at once, unless the connection was very short.
-func (m *machine) lost(name string, now time.Time) {
+// handleDisconnect handles the end of a connection. Only the next attempt to connect shows the cause. It starts at once, unless the connection was very short.
+func (m *machine) handleDisconnect(name string, now time.Time) {
 	n := m.nodes[name]
 	if n == nil || !n.connected {
 		return
@@ -274,8 +274,8 @@ func (m *machine) lost(name string, now time.Time) {
 	}
 }
 
-// failed handles a failed attempt to connect.
-func (m *machine) failed(name string, f Trouble, now time.Time) []effect {
+// handleConnectFailure handles a failed attempt to connect.
+func (m *machine) handleConnectFailure(name string, f Trouble, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]
 	if n == nil {
@@ -291,15 +291,15 @@ func (m *machine) failed(name string, f Trouble, now time.Time) []effect {
 	n.connected, n.asking, n.failure = false, false, f
 	n.next = now.Add(min(minBackoff<<min(n.failures, 10), longest))
 	n.failures++
-	if !f.silent() {
+	if !f.isSilent() {
 		n.asked = time.Time{}
 	}
-	return m.judge(n, now)
+	return m.updateState(n, now)
 }
 
-// inspected handles the result of a check of the buckets. found has the buckets that the node does not serve, and whether it is loading
+// handleInspection handles the result of a check of the buckets. found has the buckets that the node does not serve, and whether it is loading
 // them. usage is nil if it was not requested.
-func (m *machine) inspected(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
+func (m *machine) handleInspection(name string, found map[string]bool, usage map[string]Usage, err error, now time.Time) []effect {
 	m.discountSuspension(now)
 	n := m.nodes[name]
 	if n == nil {
@@ -311,7 +311,7 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		n.buckets.unloadable = *failure
 	}
 	if err != nil {
-		return m.judge(n, now)
+		return m.updateState(n, now)
 	}
 	n.buckets.unloadable = Trouble{}
 	was := n.buckets.unready
@@ -338,11 +338,11 @@ func (m *machine) inspected(name string, found map[string]bool, usage map[string
 		n.DiskFails = n.DiskFails || n.Machine.Unwritable != ""
 		n.DiskWasFull = writesFail(n.buckets.signs, now) || n.DiskWasFull && len(usage) == 0 && n.Machine.Disk.Size == 0
 	}
-	return m.judge(n, now)
+	return m.updateState(n, now)
 }
 
-// measured handles a report of a node's agent.
-func (m *machine) measured(name string, r reading) {
+// handleMeasurement handles a report of a node's agent.
+func (m *machine) handleMeasurement(name string, r reading) {
 	n := m.nodes[name]
 	if n == nil {
 		return
@@ -355,28 +355,28 @@ func (m *machine) measured(name string, r reading) {
 	}
 }
 
-// judge updates the state of a node, and returns an effect if it has changed.
-func (m *machine) judge(n *node, now time.Time) []effect {
+// updateState updates the state of a node, and returns an effect if it has changed.
+func (m *machine) updateState(n *node, now time.Time) []effect {
 	before := n.Node
 	if n.State == cluster.NodeDown && n.stopped.After(n.Since.Add(-m.frozen)) { // an outage may be noticed a little after the stop
 		n.outages.dropCurrent(n.Since)
 	}
-	is := m.verdict(n, now)
-	if is.State != before.State {
-		n.Since = is.Since
+	node := m.verdict(n, now)
+	if node.State != before.State {
+		n.Since = node.Since
 	}
-	if before.State == cluster.NodeUp && is.State == cluster.NodeDown {
+	if before.State == cluster.NodeUp && node.State == cluster.NodeDown {
 		n.outages.add(now)
 	}
-	if !is.Gone() {
+	if !node.Gone() {
 		n.LastHeard = time.Time{}
 	} else if before.State == cluster.NodeUp {
 		n.LastHeard, n.interrupted = n.heard, n.heard
 	}
-	n.State, n.Problem, n.Reason = is.State, is.Problem, is.Reason
-	n.Stopping = is.State == cluster.NodeDown && (n.Stopping || n.failure.Stopping)
-	n.Exited, n.FullBuckets = is.Problem == cluster.NodeRefused && n.failure.Exited, ""
-	if is.Problem == cluster.NodeFull && n.Refuses+n.Machine.Unwritable+n.Unreadable+n.outages.flapping(now) == "" {
+	n.State, n.Problem, n.Reason = node.State, node.Problem, node.Reason
+	n.Stopping = node.State == cluster.NodeDown && (n.Stopping || n.failure.Stopping)
+	n.Exited, n.FullBuckets = node.Problem == cluster.NodeRefused && n.failure.Exited, ""
+	if node.Problem == cluster.NodeFull && n.Refuses+n.Machine.Unwritable+n.Unreadable+n.outages.whyFlapping(now) == "" {
 		n.FullBuckets = outOfMemory(n.buckets.signs)
 	}
 	if n.Node == n.shown {
@@ -424,22 +424,22 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	}
 	if !n.asked.IsZero() {
 		last := m.silentSince(n)
-		refused := n.failure.Problem != "" && !n.failure.silent()
+		refused := n.failure.Problem != "" && !n.failure.isSilent()
 		switch {
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && n.failure.Problem == cluster.NodeNoAgent:
 			return Node{State: cluster.NodeUp, Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ". Other nodes still receive traffic from its engine", Since: now}
 		case now.Sub(last) < m.frozen && now.Sub(n.asked) >= m.frozen && !refused:
-			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " + clock(n.asked) + ", but still sends data", Since: now}
+			return Node{State: cluster.NodeUp, Problem: cluster.NodeSlow, Reason: "it has not answered since " + formatTime(n.asked) + ", but still sends data", Since: now}
 		case now.Sub(last) < m.frozen: // it may still answer in time
 		case n.failure.Problem == cluster.NodeUnreachable:
 			return down(n.failure, last)
 		case n.failure.Problem == cluster.NodeNoAgent:
 			return down(Trouble{Problem: cluster.NodeNoAgent, Reason: n.failure.Reason + ", and no other node receives traffic from its engine"}, last)
 		default:
-			return down(Trouble{Problem: cluster.NodeFrozen, Reason: "it has sent nothing since " + clock(last) + " on any connection: its process or machine is frozen"}, last)
+			return down(Trouble{Problem: cluster.NodeFrozen, Reason: "it has sent nothing since " + formatTime(last) + " on any connection: its process or machine is frozen"}, last)
 		}
 	}
-	if n.failure.Problem != "" && !n.failure.silent() {
+	if n.failure.Problem != "" && !n.failure.isSilent() {
 		return down(n.failure, now)
 	}
 	if !n.connected && n.State != cluster.NodeUp || n.connected && !n.buckets.done {
@@ -463,27 +463,27 @@ func (m *machine) verdict(n *node, now time.Time) Node {
 	if n.Unreadable != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeDiskFailing, Reason: n.Unreadable, Since: now}
 	}
-	if reason := n.outages.flapping(now); reason != "" {
+	if reason := n.outages.whyFlapping(now); reason != "" {
 		return Node{State: cluster.NodeUp, Problem: cluster.NodeFlapping, Reason: reason, Since: now}
 	}
 	return Node{State: cluster.NodeUp, Since: now}
 }
 
 // trouble returns a failure if the node has not served some buckets for too long.
-func (l bucketCheck) trouble(now time.Time) Trouble {
+func (c bucketCheck) trouble(now time.Time) Trouble {
 	var loading, missing []string
-	for _, bucket := range slices.Sorted(maps.Keys(l.unready)) {
-		switch is := l.unready[bucket]; {
-		case now.Sub(is.since) < loadTime:
-		case is.Loading:
+	for _, bucket := range slices.Sorted(maps.Keys(c.unready)) {
+		switch state := c.unready[bucket]; {
+		case now.Sub(state.since) < loadTime:
+		case state.Loading:
 			loading = append(loading, strconv.Quote(bucket))
 		default:
 			missing = append(missing, strconv.Quote(bucket))
 		}
 	}
 	switch {
-	case l.unloadable.Problem != "":
-		return l.unloadable
+	case c.unloadable.Problem != "":
+		return c.unloadable
 	case loading != nil:
 		return Trouble{Problem: cluster.NodeWarmingUp, Reason: "it is loading from disk: " + strings.Join(loading, ", ")}
 	case missing != nil:
@@ -492,5 +492,5 @@ func (l bucketCheck) trouble(now time.Time) Trouble {
 	return Trouble{}
 }
 
-// clock formats a time like the logs.
-func clock(t time.Time) string { return t.Format("15:04:05Z07:00") }
+// formatTime formats a time like the logs.
+func formatTime(t time.Time) string { return t.Format("15:04:05Z07:00") }

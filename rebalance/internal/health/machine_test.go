@@ -33,7 +33,7 @@ func (c *harness) take(effects []effect) {
 		case ask:
 			c.asked[e.Name]++
 		case inspect:
-			c.take(c.inspected(e.Name, c.unready, map[string]Usage{"b": {Memory: c.memory, Disk: c.disk}}, nil, c.now))
+			c.take(c.handleInspection(e.Name, c.unready, map[string]Usage{"b": {Memory: c.memory, Disk: c.disk}}, nil, c.now))
 		case changed:
 			c.changes = append(c.changes, e.Change)
 		}
@@ -55,19 +55,19 @@ func (c *harness) pass(d time.Duration, each func()) {
 func (c *harness) answers() {
 	if n := c.nodes["n1"]; n.asking {
 		if !n.connected {
-			c.take(c.opened("n1", "8.0.1", c.now))
+			c.take(c.handleOpened("n1", "8.0.1", c.now))
 		}
-		c.take(c.answered("n1", c.now))
+		c.take(c.handleAnswer("n1", c.now))
 	}
 }
 
 func (c *harness) refuses() {
 	if c.nodes["n1"].asking {
-		c.take(c.failed("n1", Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
+		c.take(c.handleConnectFailure("n1", Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
 	}
 }
 
-func (c *harness) is(t *testing.T, state cluster.NodeState, problem cluster.NodeProblem) {
+func (c *harness) expect(t *testing.T, state cluster.NodeState, problem cluster.NodeProblem) {
 	t.Helper()
 	n := c.nodes["n1"].Node
 	assert.Equal(t, [2]string{string(state), string(problem)}, [2]string{string(n.State), string(n.Problem)}, n.Reason)
@@ -75,8 +75,8 @@ func (c *harness) is(t *testing.T, state cluster.NodeState, problem cluster.Node
 
 func (c *harness) lacksAgent() {
 	if c.nodes["n1"].asking {
-		c.lost("n1", c.now)
-		c.take(c.failed("n1", Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}, c.now))
+		c.handleDisconnect("n1", c.now)
+		c.take(c.handleConnectFailure("n1", Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}, c.now))
 	}
 }
 
@@ -85,27 +85,27 @@ func TestANodeWithoutItsAgentIsUpWhileItsEngineSendsTraffic(t *testing.T) {
 	c.pass(time.Minute, c.answers)
 	c.changes = nil
 	c.pass(3*time.Second, c.lacksAgent)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	heard := func() {
 		c.lacksAgent()
-		c.heard("n1", c.now)
+		c.recordTraffic("n1", c.now)
 	}
 	c.pass(time.Minute, heard)
-	c.is(t, cluster.NodeUp, cluster.NodeNoAgent)
+	c.expect(t, cluster.NodeUp, cluster.NodeNoAgent)
 	c.pass(time.Minute, c.lacksAgent)
-	c.is(t, cluster.NodeDown, cluster.NodeNoAgent)
+	c.expect(t, cluster.NodeDown, cluster.NodeNoAgent)
 	assert.True(t, c.nodes["n1"].Silent())
 	c.pass(time.Minute, heard)
-	c.is(t, cluster.NodeUp, cluster.NodeNoAgent)
+	c.expect(t, cluster.NodeUp, cluster.NodeNoAgent)
 	c.pass(time.Minute, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	assert.Len(t, c.changes, 4)
 }
 
 func TestNodeThatAnswersIsUp(t *testing.T) {
 	c := newClinic()
 	c.pass(time.Minute, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	assert.Len(t, c.changes, 1)
 	assert.InDelta(t, 55, c.asked["n1"], 6, "about once a second")
 }
@@ -115,62 +115,62 @@ func TestSilentNodeIsFrozenAfterTheLimit(t *testing.T) {
 	c.pass(10*time.Second, c.answers)
 	last := c.nodes["n1"].heard
 	c.pass(last.Add(5*time.Second-tickTime).Sub(c.now), nil)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	c.pass(tickTime, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 	assert.Equal(t, last, c.nodes["n1"].Since)
 	c.pass(time.Second, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 }
 
 func TestNodeThatStillSendsIsNotFrozen(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
-	c.pass(time.Minute, func() { c.machine.heard("n1", c.now) })
-	c.is(t, cluster.NodeUp, cluster.NodeSlow)
+	c.pass(time.Minute, func() { c.machine.recordTraffic("n1", c.now) })
+	c.expect(t, cluster.NodeUp, cluster.NodeSlow)
 	c.pass(6*time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
 func TestKilledNodeIsDownWhenItRefuses(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
-	c.lost("n1", c.now)
-	c.is(t, cluster.NodeUp, "")
+	c.handleDisconnect("n1", c.now)
+	c.expect(t, cluster.NodeUp, "")
 	c.pass(tickTime, c.refuses)
-	c.is(t, cluster.NodeDown, cluster.NodeRefused)
+	c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 	since := c.nodes["n1"].Since
 	c.pass(time.Minute, c.refuses)
 	assert.Equal(t, since, c.nodes["n1"].Since)
 	assert.Less(t, c.asked["n1"], 250)
 	c.pass(2*time.Second, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 }
 
 func TestSilenceWhileTheManagerIsPausedIsIgnored(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
-	c.pass(2*time.Second, nil) // a question is under way
+	c.pass(2*time.Second, nil) // a question is in flight
 	c.now = c.now.Add(time.Hour)
 	c.pass(tickTime, nil)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	c.pass(5*time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
 // Requests that timed out during the pause fail before the next tick.
 func TestTimeoutsAfterAPauseOfTheManagerAreIgnored(t *testing.T) {
 	for name, fails := range map[string]func(c *harness){
-		"a check of the buckets": func(c *harness) { c.take(c.inspected("n1", nil, nil, context.DeadlineExceeded, c.now)) },
-		"an attempt to connect":  func(c *harness) { c.take(c.failed("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
+		"a check of the buckets": func(c *harness) { c.take(c.handleInspection("n1", nil, nil, context.DeadlineExceeded, c.now)) },
+		"an attempt to connect":  func(c *harness) { c.take(c.handleConnectFailure("n1", Trouble{Problem: cluster.NodeFrozen}, c.now)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newClinic()
 			c.pass(10*time.Second, c.answers)
-			c.pass(2*time.Second, nil) // a question is under way
+			c.pass(2*time.Second, nil) // a question is in flight
 			c.now = c.now.Add(time.Hour)
 			fails(c)
-			c.is(t, cluster.NodeUp, "")
+			c.expect(t, cluster.NodeUp, "")
 		})
 	}
 }
@@ -182,10 +182,10 @@ func TestNodeThatFreezesAfterAPauseOfTheManagerIsNoticed(t *testing.T) {
 	c.pass(2*time.Second, nil)
 	c.now = c.now.Add(time.Hour)
 	if c.needsLastHeard(c.now) {
-		c.heard("n1", c.now)
+		c.recordTraffic("n1", c.now)
 	}
 	c.pass(6*time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
 func TestShortPausesOfTheManagerAreIgnoredEvenIfTheLimitIsShort(t *testing.T) {
@@ -195,33 +195,33 @@ func TestShortPausesOfTheManagerAreIgnoredEvenIfTheLimitIsShort(t *testing.T) {
 	c.pass(tickTime, nil)
 	c.now = c.now.Add(2 * time.Second)
 	c.pass(tickTime, nil)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	c.pass(time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
 func TestNodeIsUnknownUntilItHadTimeToAnswer(t *testing.T) {
 	c := newClinic()
 	c.pass(4*time.Second, nil)
-	c.is(t, cluster.NodeUnknown, "")
+	c.expect(t, cluster.NodeUnknown, "")
 	c.pass(2*time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
 func TestNodeThatRestartsIsDownUntilItsBucketsAreLoaded(t *testing.T) {
 	c := newClinic()
 	c.pass(10*time.Second, c.answers)
-	c.lost("n1", c.now)
+	c.handleDisconnect("n1", c.now)
 	c.unready = map[string]bool{"b": false}
 	c.pass(tickTime, c.answers)
-	c.is(t, cluster.NodeDown, cluster.NodeNoBucket)
+	c.expect(t, cluster.NodeDown, cluster.NodeNoBucket)
 	c.unready = map[string]bool{"b": true}
 	c.pass(time.Second, c.answers)
-	c.is(t, cluster.NodeDown, cluster.NodeWarmingUp)
+	c.expect(t, cluster.NodeDown, cluster.NodeWarmingUp)
 	assert.Contains(t, c.nodes["n1"].Reason, `"b"`)
 	c.unready = nil
 	c.pass(time.Second, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 }
 
 func TestNewBucketHasTimeToBeCreated(t *testing.T) {
@@ -232,27 +232,27 @@ func TestNewBucketHasTimeToBeCreated(t *testing.T) {
 		c.pass(tickTime, c.answers)
 	}
 	c.pass(loadTime-tickTime, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	c.pass(tickTime, c.answers)
-	c.is(t, cluster.NodeDown, cluster.NodeWarmingUp)
+	c.expect(t, cluster.NodeDown, cluster.NodeWarmingUp)
 }
 
 func TestFullNodeIsUpAndSaysSo(t *testing.T) {
 	c := newClinic()
 	c.memory = Memory{Used: 101, Quota: 100, Full: 100}
 	c.pass(bucketInterval+time.Second, c.answers)
-	c.is(t, cluster.NodeUp, cluster.NodeFull)
+	c.expect(t, cluster.NodeUp, cluster.NodeFull)
 	assert.Contains(t, c.nodes["n1"].Reason, `bucket "b" has used up its memory`)
 }
 
 func TestNodeThatFreezesWhileItStartsIsFrozen(t *testing.T) {
 	c := newClinic()
 	c.pass(time.Second, c.refuses)
-	c.is(t, cluster.NodeDown, cluster.NodeRefused)
+	c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 	c.pass(5*time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeRefused)
+	c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 	c.pass(2*time.Second, nil)
-	c.is(t, cluster.NodeDown, cluster.NodeFrozen)
+	c.expect(t, cluster.NodeDown, cluster.NodeFrozen)
 }
 
 func TestManyDeadNodesDoNotDelayChecksOfOthers(t *testing.T) {
@@ -266,7 +266,7 @@ func TestManyDeadNodesDoNotDelayChecksOfOthers(t *testing.T) {
 		c.take(c.tick(names, c.now))
 		for _, name := range names {
 			if c.nodes[name].asking {
-				c.take(c.failed(name, Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
+				c.take(c.handleConnectFailure(name, Trouble{Problem: cluster.NodeRefused, Reason: "nothing listens"}, c.now))
 			}
 		}
 	}

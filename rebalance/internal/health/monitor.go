@@ -43,7 +43,7 @@ type Options struct {
 	Former func(node string) []string
 	// Connect connects to a node. The address may have changed since the last call. If it is nil, no node is checked.
 	Connect func(ctx context.Context, node string) (Connection, error)
-	// Lookups says what is wrong with the lookups of a node's name, if anything. It must not block, and may be nil.
+	// Lookups describes any problem with the lookups of a node's name, if anything. It must not block, and may be nil.
 	Lookups func(ctx context.Context, node string) string
 	// Heard returns when nodes last sent something over connections that do not go through [Monitor.Listen]. It must not
 	// block.
@@ -86,10 +86,10 @@ func (m *Monitor) Node(name string) Node {
 	return Node{Name: name, State: cluster.NodeUnknown}
 }
 
-// Pending reports whether the first check of a node is still under way. A monitor without Connect makes no checks.
+// Pending reports whether the first check of a node is still in progress. A monitor without Connect makes no checks.
 func (m *Monitor) Pending(name string) bool {
-	is := m.Node(name)
-	return m.Connect != nil && is.State == cluster.NodeUnknown && is.Problem == ""
+	node := m.Node(name)
+	return m.Connect != nil && node.State == cluster.NodeUnknown && node.Problem == ""
 }
 
 // Documents returns how many documents the active copies of a bucket on a node have. It is nil if the node is not up, or has not reported the number.
@@ -248,7 +248,7 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		}
 		p.connections[m.name] = m.connection
 		p.hear(m.name)
-		p.perform(c, p.machine.opened(m.name, m.version, now))
+		p.perform(c, p.machine.handleOpened(m.name, m.version, now))
 	case inspected:
 		if p.connections[m.name] != m.on {
 			break // the next connection gets its own check
@@ -262,25 +262,25 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 			}
 		}
 		if m.machine != nil {
-			p.machine.measured(m.name, *m.machine)
+			p.machine.handleMeasurement(m.name, *m.machine)
 		}
 		if m.usage != nil {
 			p.mu.Lock()
 			p.usage[m.name] = m.usage
 			p.mu.Unlock()
 		}
-		p.perform(c, p.machine.inspected(m.name, m.unready, m.usage, m.err, now))
+		p.perform(c, p.machine.handleInspection(m.name, m.unready, m.usage, m.err, now))
 	case answered:
 		p.hear(m.name)
-		p.perform(c, p.machine.answered(m.name, now))
+		p.perform(c, p.machine.handleAnswer(m.name, now))
 	case ended:
 		switch {
 		case m.err != nil:
 			p.log.Debug("node_not_reached", "node", m.name, "err", m.err)
-			p.perform(c, p.machine.failed(m.name, Diagnose(m.err), now))
+			p.perform(c, p.machine.handleConnectFailure(m.name, Diagnose(m.err), now))
 		case p.connections[m.name] == m.connection:
 			delete(p.connections, m.name)
-			p.machine.lost(m.name, now)
+			p.machine.handleDisconnect(m.name, now)
 			p.perform(c, p.machine.ask(now))
 		}
 	default:
@@ -291,33 +291,33 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 
 // forget drops the state of nodes that are gone.
 func (p *process) forget(names []string) {
-	there := make(map[string]bool, len(names))
+	present := make(map[string]bool, len(names))
 	for _, name := range names {
-		there[name] = true
+		present[name] = true
 	}
 	for name, connection := range p.connections {
-		if !there[name] {
+		if !present[name] {
 			_ = connection.Close()
 			delete(p.connections, name)
 		}
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.known, func(name string, _ Node) bool { return !there[name] })
-	maps.DeleteFunc(p.usage, func(name string, _ map[string]Usage) bool { return !there[name] })
-	maps.DeleteFunc(p.heard, func(name string, _ time.Time) bool { return !there[name] })
-	maps.DeleteFunc(p.requests, func(name string, _ requestScope) bool { return !there[name] })
+	maps.DeleteFunc(p.known, func(name string, _ Node) bool { return !present[name] })
+	maps.DeleteFunc(p.usage, func(name string, _ map[string]Usage) bool { return !present[name] })
+	maps.DeleteFunc(p.heard, func(name string, _ time.Time) bool { return !present[name] })
+	maps.DeleteFunc(p.requests, func(name string, _ requestScope) bool { return !present[name] })
 }
 
 // collectLastHeard passes to the machine when each node last sent something.
 func (p *process) collectLastHeard() {
 	for name, at := range p.Heard() {
-		p.machine.heard(name, at)
+		p.machine.recordTraffic(name, at)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for name, at := range p.heard {
-		p.machine.heard(name, at)
+		p.machine.recordTraffic(name, at)
 	}
 }
 
@@ -401,9 +401,9 @@ func formerUsage(ctx context.Context, connection Connection, buckets []string) (
 		return nil, err
 	}
 	usage, err := connection.Usage(ctx, lists.Exclude(buckets, slices.Sorted(maps.Keys(unready))...))
-	for bucket, is := range usage {
-		is.Memory.Full = 0
-		usage[bucket] = is
+	for bucket, current := range usage {
+		current.Memory.Full = 0
+		usage[bucket] = current
 	}
 	return usage, err
 }
@@ -471,8 +471,8 @@ func (m *Monitor) requestsTo(node string) requestScope {
 	if !known {
 		p.Context, p.end = context.WithCancelCause(context.Background())
 		m.requests[node] = p
-		if is := m.known[node]; is.Silent() { // it became silent before the first request
-			p.end(m.Silent(is))
+		if nodeHealth := m.known[node]; nodeHealth.Silent() { // it became silent before the first request
+			p.end(m.Silent(nodeHealth))
 		}
 	}
 	return p

@@ -223,18 +223,18 @@ func TestFailuresOfRealConnectionsAreDiagnosed(t *testing.T) {
 		"fine": "", "password": cluster.NodeLogin, "gone": cluster.NodeRefused,
 		"silent": cluster.NodeFrozen, "ssh": cluster.NodeForeign, "unknown": cluster.NodeUnreachable,
 	}
-	is, problems := map[string]Node{}, map[string]cluster.NodeProblem{}
+	current, problems := map[string]Node{}, map[string]cluster.NodeProblem{}
 	late := time.After(time.Minute)
 	for !maps.Equal(want, problems) {
 		select {
 		case c := <-changes:
-			is[c.After.Name], problems[c.After.Name] = c.After, c.After.Problem
+			current[c.After.Name], problems[c.After.Name] = c.After, c.After.Problem
 			assert.NotContains(t, c.After.Reason, "wrong")
 		case <-late:
-			require.Fail(t, "nothing more changes", "%+v", is)
+			require.Fail(t, "nothing more changes", "%+v", current)
 		}
 	}
-	assert.Contains(t, is["ssh"].Reason, `it says "SSH-2.0-OpenSSH`)
+	assert.Contains(t, current["ssh"].Reason, `it says "SSH-2.0-OpenSSH`)
 	for m.Node("fine").MemoryQuota == 0 {
 		<-time.After(time.Millisecond)
 	}

@@ -52,7 +52,7 @@ type Change struct{ Before, After Node }
 // Silent reports whether a node can't be expected to answer, although connections to it may still be open. Requests to nodes that are down for other
 // reasons fail immediately.
 func (n Node) Silent() bool {
-	return n.State == cluster.NodeDown && Trouble{Problem: n.Problem}.silent()
+	return n.State == cluster.NodeDown && Trouble{Problem: n.Problem}.isSilent()
 }
 
 // Gone reports whether the node serves no connections at all. Nodes that are down for other reasons may still serve existing connections.

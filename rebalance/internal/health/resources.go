@@ -109,14 +109,14 @@ type Disk struct {
 
 // Measure adds the size and free space of the file system, if the meter knows them.
 func (d *Disk) Measure(meter *hoststat.Meter) {
-	is := meter.Disk(d.directory)
-	if is.Size == 0 {
+	space := meter.Disk(d.directory)
+	if space.Size == 0 {
 		return
 	}
 	if d.Free != nil {
-		is.Free = min(is.Free, *d.Free)
+		space.Free = min(space.Free, *d.Free)
 	}
-	d.Free, d.Size, d.Device = &is.Free, is.Size, is.Device
+	d.Free, d.Size, d.Device = &space.Free, space.Size, space.Device
 }
 
 // Stats is the one method of a connection to a bucket that [ReadUsage] needs.
@@ -156,22 +156,22 @@ var wantedStats = []string{
 	"ep_", "mem_used", "curr_items", "disk_", "vb_", "cmd_", "delete_hits", "curr_connections", "system_connections", "max_",
 }
 
-func (f statistics) record(key, value string) {
+func (s statistics) record(key, value string) {
 	if slices.ContainsFunc(wantedStats, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
-		f[key] = value
+		s[key] = value
 	}
 }
 
-func (f statistics) usage() (u Usage, err error) {
+func (s statistics) usage() (u Usage, err error) {
 	number := func(key string) (n uint64) {
-		if text, reported := f[key]; reported && err == nil {
+		if text, reported := s[key]; reported && err == nil {
 			if n, err = strconv.ParseUint(text, 10, 64); err != nil {
 				err = fmt.Errorf("the node's %s: %w", key, err)
 			}
 		}
 		return n
 	}
-	m := Memory{Used: number("mem_used"), Quota: number("ep_max_size"), Items: number("curr_items_tot"), Ejects: f.ejects()}
+	m := Memory{Used: number("mem_used"), Quota: number("ep_max_size"), Items: number("curr_items_tot"), Ejects: s.evictionPolicy()}
 	m.Documents, m.Full = number("ep_kv_size"), m.Quota
 	switch m.Ejects {
 	case EjectsValues:
@@ -179,25 +179,25 @@ func (f statistics) usage() (u Usage, err error) {
 	case EjectsDocuments:
 		m.Documents = 0
 	}
-	if text, reported := f["ep_mutation_mem_ratio"]; reported {
+	if text, reported := s["ep_mutation_mem_ratio"]; reported {
 		if ratio, unreadable := strconv.ParseFloat(text, 64); unreadable == nil && ratio > 0 && ratio <= 1 {
 			m.Full = uint64(ratio * float64(m.Quota))
 		}
 	}
-	m.Ephemeral = f.ephemeral(m, number)
-	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: f["disk_error"], directory: f["ep_dbname"]}}
+	m.Ephemeral = s.ephemeral(m, number)
+	u = Usage{Memory: m, Disk: Disk{Used: number("ep_db_file_size"), Data: number("ep_db_data_size"), Error: s["disk_error"], directory: s["ep_dbname"]}}
 	if limit := number("max_user_connections"); limit > 0 {
 		all, system := number("curr_connections"), number("system_connections")
 		u.Connections.User = cluster.ConnectionPool{Open: all - min(all, system), Limit: limit}
 		u.Connections.System = cluster.ConnectionPool{Open: system, Limit: number("max_system_connections")}
 	}
-	if _, reported := f["curr_items"]; reported {
+	if _, reported := s["curr_items"]; reported {
 		u.Active = new(number("curr_items"))
 	}
 	u.Operations = number("cmd_get") + number("cmd_set") + number("delete_hits")
 	// The first two only count a write once it is on disk.
 	u.Memory.Accepted = number("vb_active_ops_create") + number("vb_active_ops_update") + number("vb_active_queue_fill")
-	if _, reported := f["cmd_mutation"]; reported {
+	if _, reported := s["cmd_mutation"]; reported {
 		u.Memory.Attempted = new(number("cmd_mutation"))
 	}
 	u.Memory.Refused = number("ep_tmp_oom_errors") + number("ep_oom_errors")
@@ -207,37 +207,37 @@ func (f statistics) usage() (u Usage, err error) {
 	u.Disk.PendingWrite = time.Duration(number("ep_pending_disk_write_max_time")) * time.Microsecond
 	u.Disk.PendingRead = time.Duration(number("ep_pending_disk_read_max_time")) * time.Microsecond
 	u.Disk.Reusable = max(u.Disk.Used, u.Disk.Data) - u.Disk.Data
-	if _, reported := f["disk_reusable"]; reported {
+	if _, reported := s["disk_reusable"]; reported {
 		u.Disk.Reusable = number("disk_reusable")
 	}
-	if _, reported := f["disk_free"]; reported {
+	if _, reported := s["disk_free"]; reported {
 		u.Disk.Free = new(number("disk_free"))
 	}
 	return u, err
 }
 
-func (f statistics) failures() [2]string {
-	return [2]string{f["ep_data_read_failed"], f["ep_data_write_failed"]}
+func (s statistics) failures() [2]string {
+	return [2]string{s["ep_data_read_failed"], s["ep_data_write_failed"]}
 }
 
 // requests returns how many reads and writes of clients the engine has counted for the bucket, and for all buckets. ok is false if it doesn't say.
-func (f statistics) requests() (bucket, all uint64, ok bool) {
-	reads, noReads := strconv.ParseUint(f["cmd_lookup"], 10, 64)
-	writes, noWrites := strconv.ParseUint(f["cmd_mutation"], 10, 64)
-	all, noTotal := strconv.ParseUint(f["cmd_total_ops"], 10, 64)
+func (s statistics) requests() (bucket, all uint64, ok bool) {
+	reads, noReads := strconv.ParseUint(s["cmd_lookup"], 10, 64)
+	writes, noWrites := strconv.ParseUint(s["cmd_mutation"], 10, 64)
+	all, noTotal := strconv.ParseUint(s["cmd_total_ops"], 10, 64)
 	return reads + writes, all, errors.Join(noReads, noWrites, noTotal) == nil
 }
 
-// ejects reads the bucket's policy. Embedded nodes only eject from caches.
-func (f statistics) ejects() Ejection {
+// evictionPolicy reads the bucket's policy. Embedded nodes only eject from caches.
+func (s statistics) evictionPolicy() Ejection {
 	switch {
-	case f["ep_bucket_type"] == "ephemeral" && f["ep_ephemeral_full_policy"] == "auto_delete":
+	case s["ep_bucket_type"] == "ephemeral" && s["ep_ephemeral_full_policy"] == "auto_delete":
 		return EjectsDocuments
-	case f["ep_bucket_type"] == "ephemeral":
+	case s["ep_bucket_type"] == "ephemeral":
 		return EjectsNothing
-	case f["ep_item_eviction_policy"] == "value_only":
+	case s["ep_item_eviction_policy"] == "value_only":
 		return EjectsValues
-	case f["ep_item_eviction_policy"] == "full_eviction":
+	case s["ep_item_eviction_policy"] == "full_eviction":
 		return EjectsDocuments
 	}
 	return EjectsNothing

@@ -29,12 +29,12 @@ func (n bucketStats) Stats(_ context.Context, group string, each func(key, value
 
 // engine has an engine's statistics for 20,000 documents of 1,000 bytes.
 func engine(more map[string]string) bucketStats {
-	said := map[string]string{
+	output := map[string]string{
 		"mem_used": "23225088", "ep_max_size": "104857600", "ep_kv_size": "21640976", "ep_value_size": "20320976", "curr_items_tot": "20000",
 		"ep_db_file_size": "37822884", "ep_db_data_size": "21358856", "ep_mutation_mem_ratio": "0.93", "ep_bucket_type": "persistent", "ep_data_write_failed": "7",
 	}
-	maps.Copy(said, more)
-	return bucketStats{"": said}
+	maps.Copy(output, more)
+	return bucketStats{"": output}
 }
 
 func TestReadUsage(t *testing.T) {

@@ -19,8 +19,8 @@ const (
 	diskHangTimeout = 10 * time.Second
 )
 
-// signs are the counters of one bucket, and when each last showed a failure.
-type signs struct {
+// failureCounters are the counters of one bucket, and when each last showed a failure.
+type failureCounters struct {
 	Usage
 	writeFailed, readFailed, refusedAll time.Time
 	// staysAbove means that the bucket has been above its memory limit at the last two checks, and has accepted no write in between.
@@ -31,59 +31,59 @@ type signs struct {
 }
 
 // after returns the signs, updated with the result of a new check.
-func (s signs) after(u Usage, now time.Time) signs {
-	if u.Disk.Failures > s.Disk.Failures {
-		s.writeFailed = now
+func (c failureCounters) after(u Usage, now time.Time) failureCounters {
+	if u.Disk.Failures > c.Disk.Failures {
+		c.writeFailed = now
 	}
-	if u.Disk.FailedReads > s.Disk.FailedReads {
-		s.readFailed = now
+	if u.Disk.FailedReads > c.Disk.FailedReads {
+		c.readFailed = now
 	}
-	is, was := u.Memory, s.Memory
-	accepted := is.Accepted != was.Accepted
-	attempted := is.Attempted == nil || was.Attempted == nil || *is.Attempted != *was.Attempted
+	memory, was := u.Memory, c.Memory
+	accepted := memory.Accepted != was.Accepted
+	attempted := memory.Attempted == nil || was.Attempted == nil || *memory.Attempted != *was.Attempted
 	if accepted { // refusing some writes is ordinary back pressure
-		s.refusedAll = time.Time{}
-	} else if attempted && is.Refused > was.Refused {
-		s.refusedAll = now
+		c.refusedAll = time.Time{}
+	} else if attempted && memory.Refused > was.Refused {
+		c.refusedAll = now
 	}
-	s.staysAbove = is.aboveLimit() && was.aboveLimit() && !accepted
-	if took := now.Sub(s.checked); took > 0 {
-		s.rate = float64(u.Operations-min(u.Operations, s.Operations)) / took.Seconds()
+	c.staysAbove = memory.aboveLimit() && was.aboveLimit() && !accepted
+	if took := now.Sub(c.checked); took > 0 {
+		c.rate = float64(u.Operations-min(u.Operations, c.Operations)) / took.Seconds()
 	}
-	s.Usage, s.checked = u, now
-	return s
+	c.Usage, c.checked = u, now
+	return c
 }
 
 func (m Memory) aboveLimit() bool { return m.Full > 0 && m.Used > m.Full }
 
-// usedUp reports whether the bucket has no memory for writes. One that ejects documents often exceeds its limit for a moment, even under reads alone.
-func (s signs) usedUp() bool {
-	return s.staysAbove || s.Memory.aboveLimit() && (s.Memory.Ejects == EjectsNothing || s.Memory.Documents > s.Memory.Full)
+// isOutOfMemory reports whether the bucket has no memory for writes. One that ejects documents often exceeds its limit for a moment, even under reads alone.
+func (c failureCounters) isOutOfMemory() bool {
+	return c.staysAbove || c.Memory.aboveLimit() && (c.Memory.Ejects == EjectsNothing || c.Memory.Documents > c.Memory.Full)
 }
 
 // diskFailure returns why the bucket's disk takes no more data, or "".
-func (s signs) diskFailure() string {
+func (c failureCounters) diskFailure() string {
 	switch {
-	case s.Disk.Error != "":
-		return "its disk accepts no writes: " + s.Disk.Error
-	case s.checked.Sub(s.writeFailed) < failureWindow:
+	case c.Disk.Error != "":
+		return "its disk accepts no writes: " + c.Disk.Error
+	case c.checked.Sub(c.writeFailed) < failureWindow:
 		return "writes to its disk fail"
-	case s.Disk.PendingWrite >= diskHangTimeout:
+	case c.Disk.PendingWrite >= diskHangTimeout:
 		return "a write to its disk hangs"
 	}
 	return ""
 }
 
-func (s signs) refusesWrites() bool { return s.checked.Sub(s.refusedAll) < failureWindow }
+func (c failureCounters) refusesWrites() bool { return c.checked.Sub(c.refusedAll) < failureWindow }
 
 // outOfMemory returns [Node].FullBuckets, which is empty if a disk fails.
-func outOfMemory(all map[string]signs) string {
+func outOfMemory(all map[string]failureCounters) string {
 	var buckets []string
 	for _, bucket := range slices.Sorted(maps.Keys(all)) {
-		switch s := all[bucket]; {
-		case s.diskFailure() != "":
+		switch c := all[bucket]; {
+		case c.diskFailure() != "":
 			return ""
-		case s.usedUp() || s.refusesWrites():
+		case c.isOutOfMemory() || c.refusesWrites():
 			buckets = append(buckets, bucket)
 		}
 	}
@@ -91,26 +91,26 @@ func outOfMemory(all map[string]signs) string {
 }
 
 // readSigns evaluates the usage of all buckets. It returns their updated signs, why the node takes no more data, and why it can't read its disk.
-func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (all map[string]signs, full, unreadable string) {
-	all = map[string]signs{}
+func readSigns(before map[string]failureCounters, usage map[string]Usage, now time.Time) (all map[string]failureCounters, full, unreadable string) {
+	all = map[string]failureCounters{}
 	var reasons []string
 	for _, bucket := range slices.Sorted(maps.Keys(usage)) {
-		is := signs{Usage: usage[bucket], checked: now}
+		counters := failureCounters{Usage: usage[bucket], checked: now}
 		if was, known := before[bucket]; known {
-			is = was.after(usage[bucket], now)
+			counters = was.after(usage[bucket], now)
 		}
-		all[bucket] = is
-		if is.usedUp() {
+		all[bucket] = counters
+		if counters.isOutOfMemory() {
 			reasons = append(reasons, fmt.Sprintf("bucket %q has used up its memory", bucket))
 		}
-		if reason := is.diskFailure(); reason != "" {
+		if reason := counters.diskFailure(); reason != "" {
 			reasons = append(reasons, reason)
-		} else if is.refusesWrites() {
+		} else if counters.refusesWrites() {
 			reasons = append(reasons, fmt.Sprintf("bucket %q refuses all writes for lack of memory", bucket))
 		}
-		if now.Sub(is.readFailed) < failureWindow {
+		if now.Sub(counters.readFailed) < failureWindow {
 			unreadable = "reads from its disk fail"
-		} else if is.Disk.PendingRead >= diskHangTimeout {
+		} else if counters.Disk.PendingRead >= diskHangTimeout {
 			unreadable = "a read from its disk hangs"
 		}
 	}
@@ -119,9 +119,9 @@ func readSigns(before map[string]signs, usage map[string]Usage, now time.Time) (
 }
 
 // writesFail reports whether any bucket has lately failed to write to its disk.
-func writesFail(all map[string]signs, now time.Time) bool {
-	for _, s := range all {
-		if s.Disk.Error != "" || now.Sub(s.writeFailed) < failureWindow {
+func writesFail(all map[string]failureCounters, now time.Time) bool {
+	for _, c := range all {
+		if c.Disk.Error != "" || now.Sub(c.writeFailed) < failureWindow {
 			return true
 		}
 	}
@@ -129,11 +129,11 @@ func writesFail(all map[string]signs, now time.Time) bool {
 }
 
 // activity returns whether a disk has failed at the last check, and the operations per second in all buckets.
-func activity(all map[string]signs) (diskFails bool, opsPerSecond uint64) {
+func activity(all map[string]failureCounters) (diskFails bool, opsPerSecond uint64) {
 	var rate float64
-	for _, s := range all {
-		diskFails = diskFails || s.Disk.Error != "" || s.writeFailed.Equal(s.checked) || s.readFailed.Equal(s.checked)
-		rate += s.rate
+	for _, c := range all {
+		diskFails = diskFails || c.Disk.Error != "" || c.writeFailed.Equal(c.checked) || c.readFailed.Equal(c.checked)
+		rate += c.rate
 	}
 	return diskFails, uint64(math.Round(rate))
 }
@@ -157,8 +157,8 @@ func (o *outages) dropCurrent(since time.Time) {
 	}
 }
 
-// flapping returns why the node can't be trusted yet, or "".
-func (o *outages) flapping(now time.Time) string {
+// whyFlapping returns why the node can't be trusted yet, or "".
+func (o *outages) whyFlapping(now time.Time) string {
 	if o[0].IsZero() || o[2].Sub(o[0]) > flapWindow {
 		return ""
 	}
@@ -166,5 +166,5 @@ func (o *outages) flapping(now time.Time) string {
 	if !now.Before(until) {
 		return ""
 	}
-	return fmt.Sprintf("it has gone down three times since %s, and counts as stable again if it stays up until %s", clock(o[0]), clock(until))
+	return fmt.Sprintf("it has gone down three times since %s, and counts as stable again if it stays up until %s", formatTime(o[0]), formatTime(until))
 }

@@ -31,18 +31,18 @@ func TestFailureCountersRevealAnUnhealthyNode(t *testing.T) {
 			c.disk.Failures, c.disk.FailedReads, c.memory.Refused = 7, 7, 7 // long ago
 			c.pass(time.Minute, c.answers)
 			require.Len(t, c.changes, 1)
-			c.is(t, cluster.NodeUp, "")
+			c.expect(t, cluster.NodeUp, "")
 			c.pass(time.Minute, func() {
 				c.answers()
 				test.fault(c)
 			})
-			c.is(t, cluster.NodeUp, test.problem)
+			c.expect(t, cluster.NodeUp, test.problem)
 			assert.Contains(t, c.nodes["n1"].Reason, test.reason)
 			c.pass(failureWindow/2, c.answers)
-			c.is(t, cluster.NodeUp, test.problem)
+			c.expect(t, cluster.NodeUp, test.problem)
 			c.disk.PendingWrite, c.disk.PendingRead = 0, 0
 			c.pass(failureWindow, c.answers)
-			c.is(t, cluster.NodeUp, "")
+			c.expect(t, cluster.NodeUp, "")
 		})
 	}
 }
@@ -62,7 +62,7 @@ func TestFullMeansThatWritesAreRefused(t *testing.T) {
 		"writes fill it again and again": {used: [2]string{"97", "97"}, grow: []string{"cmd_mutation", "vb_active_queue_fill"}},
 		"the memory stays full":          {used: [2]string{"97", "97"}, full: "has used up its memory"},
 	} {
-		var before map[string]signs
+		var before map[string]failureCounters
 		var full string
 		for check, used := range test.used {
 			stats := map[string]string{
@@ -94,18 +94,18 @@ func TestAFailedCompactionIsNotAFailedWrite(t *testing.T) {
 func TestANodeThatKeepsCrashingIsFlapping(t *testing.T) {
 	c := newClinic()
 	crash := func(upFor time.Duration) {
-		c.lost("n1", c.now)
+		c.handleDisconnect("n1", c.now)
 		c.pass(2*time.Second, c.refuses)
-		c.is(t, cluster.NodeDown, cluster.NodeRefused)
+		c.expect(t, cluster.NodeDown, cluster.NodeRefused)
 		c.pass(upFor, c.answers)
 	}
 	c.pass(time.Minute, c.answers)
 	crash(flapWindow)
 	crash(2 * time.Minute)
 	crash(2 * time.Minute)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 	crash(3 * time.Minute)
-	c.is(t, cluster.NodeUp, cluster.NodeFlapping)
+	c.expect(t, cluster.NodeUp, cluster.NodeFlapping)
 	c.pass(2*time.Minute, c.answers)
-	c.is(t, cluster.NodeUp, "")
+	c.expect(t, cluster.NodeUp, "")
 }

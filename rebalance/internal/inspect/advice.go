@@ -246,8 +246,8 @@ func (in *Inspector) plans(ctx context.Context, docs []store.BucketDoc, returns 
 			if p.awaited = append(p.awaited, r.Node); r.At.IsZero() {
 				p.unhealthy = append(p.unhealthy, r.Node)
 			}
-			is := in.Health.Node(r.Node)
-			away := is.State == cluster.NodeDown || is.Problem == cluster.NodeUnresolved // any other unknown state ends within seconds
+			node := in.Health.Node(r.Node)
+			away := node.State == cluster.NodeDown || node.Problem == cluster.NodeUnresolved // any other unknown state ends within seconds
 			p.imminent = p.imminent || r.Obstacle == "" && (slices.Contains(active, r.Node) || !away)
 		}
 	}

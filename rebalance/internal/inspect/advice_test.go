@@ -51,11 +51,11 @@ func TestAFailoverIsOnlyAdvisedIfAnotherNodeHasACopy(t *testing.T) {
 		var statuses []cluster.NodeStatus
 		for _, name := range []string{"n0", "n1", "n2", "n3", "n4", "n5"} {
 			members = append(members, cluster.Member{Node: cluster.Node{Name: name}, Membership: cluster.Active})
-			is := cluster.NodeStatus{Node: name, State: cluster.NodeUp}
+			status := cluster.NodeStatus{Node: name, State: cluster.NodeUp}
 			if problem := c.down[name]; problem != "" {
-				is.State, is.Problem = cluster.NodeDown, problem
+				status.State, status.Problem = cluster.NodeDown, problem
 			}
-			statuses = append(statuses, is)
+			statuses = append(statuses, status)
 		}
 		ways, unsafe, err := adviceForNodesDown(docs, members, statuses, nil, func(nodes []string) (*cluster.UnsafeFailover, error) {
 			return withoutCopies(docs, nodes), nil

@@ -18,22 +18,22 @@ type condition struct {
 	noActive int
 }
 
-func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statuses []cluster.NodeStatus) (is condition, err error) {
+func (in *Inspector) conditionOf(ctx context.Context, doc store.BucketDoc, statuses []cluster.NodeStatus) (condition condition, err error) {
 	running := map[string]bool{}
 	for _, n := range statuses {
 		running[n.Node] = n.State != cluster.NodeDown
 	}
-	is.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
-	is.noActive = is.Dead
+	condition.Safety, err = in.Safety(ctx, doc, func(node string) bool { return running[node] })
+	condition.noActive = condition.Dead
 	for _, chain := range doc.Map {
 		if !running[chain.Active()] {
-			is.noActive++
+			condition.noActive++
 			if n := in.Health.Node(chain.Active()); n.Problem == cluster.NodeNoBucket && n.Machine.Unwritable != "" {
-				is.Dead++ // its engine runs, but won't get its buckets back
+				condition.Dead++ // its engine runs, but won't get its buckets back
 			}
 		}
 	}
-	return is, err
+	return condition, err
 }
 
 var (
@@ -57,27 +57,27 @@ func (in *Inspector) collectBuckets(out chan<- prometheus.Metric) {
 	statuses := in.NodeStatuses()
 	for _, doc := range docs {
 		collectBackup(out, doc.Name, in.Members.Latest().Backups[doc.UUID])
-		is, err := in.conditionOf(ctx, doc, statuses)
+		condition, err := in.conditionOf(ctx, doc, statuses)
 		if err != nil {
 			out <- prometheus.NewInvalidMetric(vbucketsDesc, err)
 			return
 		}
 		lost := map[uint16]bool{}
-		for _, loss := range is.Losses {
+		for _, loss := range condition.Losses {
 			for _, vb := range loss.VBuckets {
 				lost[vb] = true
 			}
 		}
 		awaitingDisk := 0
-		for _, n := range is.AwaitingDisk {
+		for _, n := range condition.AwaitingDisk {
 			awaitingDisk += n
 		}
 		for problem, n := range map[string]int{
-			"no_active": is.noActive, "not_durable": is.NotDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": is.OutOfSync,
+			"no_active": condition.noActive, "not_durable": condition.NotDurable, "too_few_replicas": summarise(doc).Short, "out_of_sync": condition.OutOfSync,
 			"awaiting_disk": awaitingDisk, "possible_loss": len(lost),
 		} {
 			gauge(out, vbucketsDesc, n, doc.Name, problem)
 		}
-		gauge(out, lagDesc, is.Lag, doc.Name)
+		gauge(out, lagDesc, condition.Lag, doc.Name)
 	}
 }

@@ -93,9 +93,9 @@ func (l *eventLog) Follow(ctx context.Context, root *actors.PID, seq uint64) ite
 
 // The functions below turn events into log entries. They use ns_server's event types where one fits.
 
-// logged returns the log entries for an event of the cluster, or none if it is not logged. Lists of nodes are copied, because the
+// logEntries returns the log entries for an event of the cluster, or none if it is not logged. Lists of nodes are copied, because the
 // originals may still change.
-func logged(event cluster.Event) []cluster.LoggedEvent {
+func logEntries(event cluster.Event) []cluster.LoggedEvent {
 	one := func(e cluster.LoggedEvent) []cluster.LoggedEvent { return []cluster.LoggedEvent{e} }
 	switch e := event.(type) {
 	case cluster.RebalanceStarted:

@@ -98,12 +98,12 @@ func everyReplicationEvent() []dcp.Event {
 // Every event has an entry, or is left out on purpose.
 func TestEveryEventIsLogged(t *testing.T) {
 	for _, event := range everyEvent() {
-		entries := logged(event)
+		entries := logEntries(event)
 		require.NotEmpty(t, entries, "%T", event)
 		assert.NotEmpty(t, entries[0].Type, "%T", event)
 	}
-	assert.Empty(t, logged(cluster.JanitorEnded{Report: cluster.JanitorReport{Reason: janitor.ReasonPeriodic}}), "it comes every few seconds")
-	assert.Empty(t, logged(cluster.JanitorStarted{}), "its end tells more")
+	assert.Empty(t, logEntries(cluster.JanitorEnded{Report: cluster.JanitorReport{Reason: janitor.ReasonPeriodic}}), "it comes every few seconds")
+	assert.Empty(t, logEntries(cluster.JanitorStarted{}), "its end tells more")
 	for _, event := range everyReplicationEvent() {
 		require.Len(t, loggedReplication(event), 1, "%T", event)
 	}
@@ -154,7 +154,7 @@ func TestTheDocumentedEventTypes(t *testing.T) {
 		}
 	}
 	for _, event := range everyEvent() {
-		note(logged(event))
+		note(logEntries(event))
 	}
 	for _, event := range everyReplicationEvent() {
 		note(loggedReplication(event))

@@ -44,7 +44,7 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 		return nil, err
 	}
 	active, failedOver := in.Members.ByMembership()
-	is := vbucketFacts{
+	facts := vbucketFacts{
 		doc: doc, vb: vb, active: settings.NamesOf(active), failedOver: settings.NamesOf(failedOver),
 		hold: in.Guard.Problem(nodes.Change, bucket, ""), manager: in.Snapshot(), maintenance: in.Maintenance.On(),
 	}
@@ -52,12 +52,12 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 	if err != nil {
 		return nil, err
 	}
-	is.unsafe = func(nodes []string) bool {
+	facts.unsafe = func(nodes []string) bool {
 		unsafe, err := in.FailoverLosses(ctx, docs, nodes)
 		return err != nil || unsafe != nil
 	}
 	if reports, err := in.Orchestrator.Reports(ctx); err == nil { // including reports from before the manager started
-		is.manager.Reports = reports
+		facts.manager.Reports = reports
 	}
 	for _, node := range names {
 		c, answered := answers[node]
@@ -67,9 +67,9 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 				c.DownSince = health.Since
 			}
 		}
-		is.copies = append(is.copies, c)
+		facts.copies = append(facts.copies, c)
 	}
-	explanation, plans := is.explain(), in.plans(ctx, docs, in.AutoFailover.Returns())
+	explanation, plans := facts.explain(), in.plans(ctx, docs, in.AutoFailover.Returns())
 	for i, finding := range explanation.Findings {
 		explanation.Findings[i].Remedies = plans.reconcile(finding.Remedies)
 	}
@@ -79,25 +79,25 @@ func (in *Inspector) Explain(ctx context.Context, bucket string, vb uint16) (*cl
 // ask asks a node for its copy, and the node's agent for the stream. It uses a separate connection to the node, so that it does
 // not have to wait for anything else.
 func (in *Inspector) ask(ctx context.Context, bucket, node string, vb uint16) (cluster.ExplainedCopy, error) {
-	is := cluster.ExplainedCopy{Node: node}
-	said, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})
-	is.State, is.Seqno, is.Persisted = said.State.String(), said.High, said.Persisted
-	for _, entry := range said.History {
-		is.History = append(is.History, cluster.HistoryBranch{UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno})
+	explainedCopy := cluster.ExplainedCopy{Node: node}
+	output, err := enginecmd.Ask(ctx, in.Engines, explainTimeout, node, bucket, enginecmd.ReadCopy{VB: vb})
+	explainedCopy.State, explainedCopy.Seqno, explainedCopy.Persisted = output.State.String(), output.High, output.Persisted
+	for _, entry := range output.History {
+		explainedCopy.History = append(explainedCopy.History, cluster.HistoryBranch{UUID: fmt.Sprintf("%x", entry.UUID), Seqno: entry.Seqno})
 	}
 	if engineconn.WithoutBucket(err) {
-		return is, errNoBucketThere
+		return explainedCopy, errNoBucketThere
 	}
 	if err != nil {
-		return is, err
+		return explainedCopy, err
 	}
 	if stream, err := in.Workers.Replication(ctx, explainTimeout, bucket, node, vb); err == nil && stream.Producer+stream.Wanted != "" {
-		is.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
-		if is.Stream.Live {
-			is.Stream.From = stream.Producer
+		explainedCopy.Stream = &cluster.ExplainedStream{From: stream.Wanted, Live: stream.Producer != "", Problem: stream.Problem, RetryAt: stream.RetryAt}
+		if explainedCopy.Stream.Live {
+			explainedCopy.Stream.From = stream.Producer
 		}
 	}
-	return is, nil // the copy's state is useful even without the stream's
+	return explainedCopy, nil // the copy's state is useful even without the stream's
 }
 
 var errNoBucketThere = errors.New("the node answers, but does not have the bucket, or is still loading it")
@@ -157,7 +157,7 @@ func (f *vbucketFacts) explain() *cluster.Explanation {
 	for i := range f.copies {
 		f.copies[i].Role, f.copies[i].Next = roleIn(e.Chain, f.copies[i].Node), roleIn(e.Target, f.copies[i].Node)
 	}
-	active := f.on(e.Chain.Active())
+	active := f.copyOn(e.Chain.Active())
 	e.Served = active != nil && active.State == mcbp.VBucketActive.String()
 	for _, c := range f.copies {
 		if e.Served && c.Node != active.Node && active.Seqno > c.Seqno {
@@ -174,7 +174,7 @@ func (f *vbucketFacts) explain() *cluster.Explanation {
 			}
 		}
 	}
-	for _, find := range []func(*cluster.Explanation) []cluster.Finding{f.held, f.silent, f.states, f.streams, f.diverged, f.short, f.moves} {
+	for _, find := range []func(*cluster.Explanation) []cluster.Finding{f.explainHeld, f.explainSilent, f.explainStates, f.explainStreams, f.explainDiverged, f.explainMissingReplicas, f.explainMoves} {
 		e.Findings = append(e.Findings, find(e)...)
 	}
 	dropRepeated(e)
@@ -186,8 +186,8 @@ func copyExists(c cluster.ExplainedCopy) bool {
 	return c.State != "" && c.State != mcbp.VBucketMissing.String()
 }
 
-// on returns the copy of a node.
-func (f *vbucketFacts) on(node string) *cluster.ExplainedCopy {
+// copyOn returns the copy of a node.
+func (f *vbucketFacts) copyOn(node string) *cluster.ExplainedCopy {
 	i := slices.IndexFunc(f.copies, func(c cluster.ExplainedCopy) bool { return c.Node == node })
 	if i < 0 {
 		return nil
@@ -197,19 +197,19 @@ func (f *vbucketFacts) on(node string) *cluster.ExplainedCopy {
 
 // dropRepeated keeps only the first of several equal remedies.
 func dropRepeated(e *cluster.Explanation) {
-	said := map[string]bool{}
+	output := map[string]bool{}
 	for i := range e.Findings {
 		e.Findings[i].Remedies = slices.DeleteFunc(e.Findings[i].Remedies, func(r cluster.Remedy) bool {
 			what := cmp.Or(r.Command, r.Text)
-			repeated := said[what]
-			said[what] = true
+			repeated := output[what]
+			output[what] = true
 			return repeated
 		})
 	}
 }
 
-// held says why the janitor leaves the vbucket unchanged.
-func (f *vbucketFacts) held(e *cluster.Explanation) (found []cluster.Finding) {
+// explainHeld says why the janitor leaves the vbucket unchanged.
+func (f *vbucketFacts) explainHeld(e *cluster.Explanation) (found []cluster.Finding) {
 	if f.hold != nil {
 		finding := cluster.Finding{Code: cluster.FoundBucketHeld, Text: "The whole bucket is left alone: " + f.hold.Error()}
 		var unconfirmed *cluster.StoreUnconfirmedError
@@ -227,15 +227,15 @@ func (f *vbucketFacts) held(e *cluster.Explanation) (found []cluster.Finding) {
 	why := f.manager.Repairs[e.Bucket].Bucket.Held[e.VB]
 	switch {
 	case why != nil && !wasRecreated(f.doc, e.VB, why):
-		found = append(found, cluster.Finding{Code: cluster.FoundHeld, Text: sentence(why.Error()), Remedies: f.release(why)})
+		found = append(found, cluster.Finding{Code: cluster.FoundHeld, Text: sentence(why.Error()), Remedies: f.releaseAdvice(why)})
 	case e.Chain.Active() == vbmap.Undefined:
-		found = append(found, cluster.Finding{Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.", Remedies: f.recover()})
+		found = append(found, cluster.Finding{Code: cluster.FoundLost, Text: "The map has no active for it: clients can neither read nor write it.", Remedies: f.recoveryAdvice()})
 	}
 	return found
 }
 
-// release returns how to end a hold.
-func (f *vbucketFacts) release(why error) []cluster.Remedy {
+// releaseAdvice returns how to end a hold.
+func (f *vbucketFacts) releaseAdvice(why error) []cluster.Remedy {
 	var (
 		waiting  *cluster.WaitingForNodes
 		history  *cluster.HistoryNeeded
@@ -266,7 +266,7 @@ func (f *vbucketFacts) release(why error) []cluster.Remedy {
 	case errors.As(why, &orphaned):
 		return f.chooseAmong(orphaned.Nodes)
 	}
-	return f.recover()
+	return f.recoveryAdvice()
 }
 
 // chooseAmong returns the advice if only nodes outside the chain have data. The copy with the most data comes first.
@@ -287,8 +287,8 @@ func (f *vbucketFacts) fullestFirst(nodes []string) []cluster.ExplainedCopy {
 	return copies
 }
 
-// recover returns how to bring back a vbucket without any data.
-func (f *vbucketFacts) recover() []cluster.Remedy {
+// recoveryAdvice returns how to bring back a vbucket without any data.
+func (f *vbucketFacts) recoveryAdvice() []cluster.Remedy {
 	if len(f.failedOver) > 0 {
 		return remedies(advice.Lost(f.failedOver[0]), advice.GiveUp(f.failedOver[0]))
 	}
@@ -304,8 +304,8 @@ func (f *vbucketFacts) startOrFailOver(nodes []string) []cluster.Remedy {
 	return ways
 }
 
-// silent finds nodes that should have a copy, but did not report it.
-func (f *vbucketFacts) silent(e *cluster.Explanation) (found []cluster.Finding) {
+// explainSilent finds nodes that should have a copy, but did not report it.
+func (f *vbucketFacts) explainSilent(e *cluster.Explanation) (found []cluster.Finding) {
 	var silent []string
 	others := false
 	for _, c := range e.Copies {
@@ -332,8 +332,8 @@ func (f *vbucketFacts) silent(e *cluster.Explanation) (found []cluster.Finding) 
 	return found
 }
 
-// states finds copies that are not in the state that the map wants. During a move that is normal.
-func (f *vbucketFacts) states(e *cluster.Explanation) (found []cluster.Finding) {
+// explainStates finds copies that are not in the state that the map wants. During a move that is normal.
+func (f *vbucketFacts) explainStates(e *cluster.Explanation) (found []cluster.Finding) {
 	if e.Move != nil {
 		return nil
 	}
@@ -347,14 +347,14 @@ func (f *vbucketFacts) states(e *cluster.Explanation) (found []cluster.Finding) 
 			text = fmt.Sprintf("%s has an active copy too, which no map shows.", c.Node)
 		}
 		if text != "" {
-			found = append(found, cluster.Finding{Code: cluster.FoundState, Text: text, Remedies: f.repair()})
+			found = append(found, cluster.Finding{Code: cluster.FoundState, Text: text, Remedies: f.repairAdvice()})
 		}
 	}
 	return found
 }
 
-// repair returns how to get the janitor to repair the vbucket. It returns nothing if the janitor holds the vbucket, because another run wouldn't help.
-func (f *vbucketFacts) repair() []cluster.Remedy {
+// repairAdvice returns how to get the janitor to repair the vbucket. It returns nothing if the janitor holds the vbucket, because another run wouldn't help.
+func (f *vbucketFacts) repairAdvice() []cluster.Remedy {
 	if f.hold != nil || f.manager.Repairs[f.doc.Name].Bucket.Held[f.vb] != nil {
 		return nil
 	}
@@ -367,8 +367,8 @@ func (f *vbucketFacts) repair() []cluster.Remedy {
 	return remedies(advice.Wrong())
 }
 
-// streams finds replicas that get no changes.
-func (f *vbucketFacts) streams(e *cluster.Explanation) (found []cluster.Finding) {
+// explainStreams finds replicas that get no changes.
+func (f *vbucketFacts) explainStreams(e *cluster.Explanation) (found []cluster.Finding) {
 	for _, c := range e.Copies {
 		if e.Move != nil || !e.Served || c.Role != roleReplica || c.State != roleReplica || c.Stream != nil && c.Stream.Live {
 			continue
@@ -377,18 +377,18 @@ func (f *vbucketFacts) streams(e *cluster.Explanation) (found []cluster.Finding)
 		if c.Stream != nil && c.Stream.Problem != "" {
 			text += ": " + strings.TrimSuffix(c.Stream.Problem, ".")
 		}
-		found = append(found, cluster.Finding{Code: cluster.FoundNoStream, Text: text + ".", Remedies: f.repair()})
+		found = append(found, cluster.Finding{Code: cluster.FoundNoStream, Text: text + ".", Remedies: f.repairAdvice()})
 	}
 	return found
 }
 
-// diverged finds copies that are kept because of their data.
-func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding) {
+// explainDiverged finds copies that are kept because of their data.
+func (f *vbucketFacts) explainDiverged(e *cluster.Explanation) (found []cluster.Finding) {
 	for _, c := range f.manager.Repairs[e.Bucket].Bucket.KeptChanges {
 		if c.VB != e.VB {
 			continue
 		}
-		ways := remedies(advice.Diverged(c.Node), advice.Kept(e.Bucket, e.VB, c.Node))
+		ways := remedies(advice.Diverged(c.Node), advice.DivergedVBucket(e.Bucket, e.VB, c.Node))
 		if c.Changes > c.Missing { // the advice that loses the least comes first
 			slices.Reverse(ways)
 		}
@@ -401,8 +401,8 @@ func (f *vbucketFacts) diverged(e *cluster.Explanation) (found []cluster.Finding
 	return found
 }
 
-// short finds out why there are too few replicas.
-func (f *vbucketFacts) short(e *cluster.Explanation) []cluster.Finding {
+// explainMissingReplicas finds out why there are too few replicas.
+func (f *vbucketFacts) explainMissingReplicas(e *cluster.Explanation) []cluster.Finding {
 	has, wants := len(e.Chain.Replicas()), f.doc.Replicas
 	if has >= wants || e.Chain.Active() == vbmap.Undefined {
 		return nil
@@ -417,16 +417,16 @@ func (f *vbucketFacts) short(e *cluster.Explanation) []cluster.Finding {
 	return []cluster.Finding{finding}
 }
 
-// moves explains whether and why a rebalance moves the vbucket. It always returns a finding.
-func (f *vbucketFacts) moves(e *cluster.Explanation) []cluster.Finding {
+// explainMoves explains whether and why a rebalance moves the vbucket. It always returns a finding.
+func (f *vbucketFacts) explainMoves(e *cluster.Explanation) []cluster.Finding {
 	run := f.manager.Running
 	switch {
 	case e.Move != nil:
 		return []cluster.Finding{f.moving(e)}
 	case run != nil:
-		return []cluster.Finding{f.waiting(e, run.Progress)}
+		return []cluster.Finding{f.explainWaiting(e, run.Progress)}
 	case e.Target != nil:
-		return []cluster.Finding{f.unmoved(e)}
+		return []cluster.Finding{f.explainUnmoved(e)}
 	}
 	next := remedies(advice.NotBalanced()...)
 	finding := cluster.Finding{Code: cluster.FoundInPlace, Text: "The vbucket is where it should be: no rebalance is running, and none has left its move unfinished."}
@@ -456,8 +456,8 @@ func (f *vbucketFacts) moving(e *cluster.Explanation) cluster.Finding {
 	return finding
 }
 
-// waiting explains why a running rebalance does not move the vbucket now.
-func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) cluster.Finding {
+// explainWaiting explains why a running rebalance does not move the vbucket now.
+func (f *vbucketFacts) explainWaiting(e *cluster.Explanation, p cluster.Progress) cluster.Finding {
 	switch {
 	case p.Bucket != e.Bucket && e.Target == nil:
 		text := "The running rebalance has not started on its first bucket yet."
@@ -490,8 +490,8 @@ func (f *vbucketFacts) waiting(e *cluster.Explanation, p cluster.Progress) clust
 	return finding
 }
 
-// unmoved explains why a rebalance has left the vbucket behind.
-func (f *vbucketFacts) unmoved(e *cluster.Explanation) cluster.Finding {
+// explainUnmoved explains why a rebalance has left the vbucket behind.
+func (f *vbucketFacts) explainUnmoved(e *cluster.Explanation) cluster.Finding {
 	finding := cluster.Finding{
 		Code: cluster.FoundUnmoved, Text: fmt.Sprintf("An earlier rebalance planned to move it to %v", e.Target), Remedies: remedies(advice.Unfinished()),
 	}

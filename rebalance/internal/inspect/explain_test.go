@@ -39,50 +39,50 @@ func (f *vbucketFacts) running(p cluster.Progress) {
 
 func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 	for name, c := range map[string]struct {
-		is func(f *vbucketFacts)
+		setup func(f *vbucketFacts)
 		// found are the expected findings, with the commands that they advise.
 		found map[cluster.FindingCode][]string
 		lost  bool // clients can't use the vbucket
 	}{
-		"all is well": {is: func(*vbucketFacts) {}, found: map[cluster.FindingCode][]string{cluster.FoundInPlace: nil}},
+		"all is well": {setup: func(*vbucketFacts) {}, found: map[cluster.FindingCode][]string{cluster.FoundInPlace: nil}},
 		"a node has joined": {
-			is:    func(f *vbucketFacts) { f.active = append(f.active, "n2") },
+			setup: func(f *vbucketFacts) { f.active = append(f.active, "n2") },
 			found: map[cluster.FindingCode][]string{cluster.FoundInPlace: {"shearpin plan", "shearpin rebalance"}},
 		},
 		"the last rebalance failed before it decided about the vbucket": {
-			is:    func(f *vbucketFacts) { f.manager.Reports = []cluster.Report{{ID: "r1", Outcome: cluster.Failed}} },
+			setup: func(f *vbucketFacts) { f.manager.Reports = []cluster.Report{{ID: "r1", Outcome: cluster.Failed}} },
 			found: map[cluster.FindingCode][]string{cluster.FoundInPlace: {"shearpin plan", "shearpin rebalance"}},
 		},
 		"the active's node is down": {
-			is:    func(f *vbucketFacts) { f.copies[0] = cluster.ExplainedCopy{Node: "n0", Error: "refused"} },
+			setup: func(f *vbucketFacts) { f.copies[0] = cluster.ExplainedCopy{Node: "n0", Error: "refused"} },
 			found: map[cluster.FindingCode][]string{cluster.FoundSilent: {"shearpin failover n0"}, cluster.FoundInPlace: nil}, lost: true,
 		},
 		"the node with the only copy is down": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.copies = []cluster.ExplainedCopy{{Node: "n0", Error: "refused"}}
 				f.doc.Map[1], f.doc.Replicas = vbmap.Chain{"n0"}, 0
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundSilent: nil, cluster.FoundInPlace: nil}, lost: true,
 		},
 		"a replica's node is down, and the janitor waits for it": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.copies[1] = cluster.ExplainedCopy{Node: "n 1", Error: "refused"}
 				f.heldFor(&cluster.WaitingForNodes{VB: 1, Nodes: []string{"n 1"}})
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundHeld: {"shearpin failover 'n 1'"}, cluster.FoundSilent: nil, cluster.FoundInPlace: nil},
 		},
 		"a conflict": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.heldFor(&cluster.Conflict{Bucket: "my orders", VB: 1, Copies: []cluster.ConflictingCopy{{Node: "n0"}, {Node: "n 1"}}})
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundHeld: {"shearpin promote 'my orders' 1 n0", "shearpin promote 'my orders' 1 'n 1'"}, cluster.FoundInPlace: nil},
 		},
 		"the store is old": {
-			is:    func(f *vbucketFacts) { f.hold = &cluster.StoreOlderError{Bucket: "my orders"} },
+			setup: func(f *vbucketFacts) { f.hold = &cluster.StoreOlderError{Bucket: "my orders"} },
 			found: map[cluster.FindingCode][]string{cluster.FoundBucketHeld: {"shearpin buckets adopt 'my orders'"}, cluster.FoundInPlace: nil},
 		},
 		"lost in a failover": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.doc.Map[1], f.copies = vbmap.Chain{"", ""}, nil
 				f.active, f.failedOver = []string{"n0"}, []string{"n 1"}
 				f.heldFor(&cluster.NoData{VB: 1})
@@ -90,21 +90,21 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 			found: map[cluster.FindingCode][]string{cluster.FoundHeld: {"shearpin add-back 'n 1'", "shearpin nodes remove 'n 1'"}, cluster.FoundInPlace: nil}, lost: true,
 		},
 		"a copy is not what it should be": {
-			is:    func(f *vbucketFacts) { f.copies[0].State = "dead" },
+			setup: func(f *vbucketFacts) { f.copies[0].State = "dead" },
 			found: map[cluster.FindingCode][]string{cluster.FoundState: {"shearpin janitor"}, cluster.FoundInPlace: nil}, lost: true,
 		},
 		"nothing happens by itself": {
-			is:    func(f *vbucketFacts) { f.copies[0].State, f.maintenance = "dead", true },
+			setup: func(f *vbucketFacts) { f.copies[0].State, f.maintenance = "dead", true },
 			found: map[cluster.FindingCode][]string{cluster.FoundState: {"shearpin maintenance off", "shearpin janitor"}, cluster.FoundInPlace: nil}, lost: true,
 		},
 		"a replica gets nothing": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.copies[1].Stream = &cluster.ExplainedStream{From: "n0", Problem: "connection refused"}
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundNoStream: {"shearpin janitor"}, cluster.FoundInPlace: nil},
 		},
 		"an old copy has more": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.copies = append(f.copies, cluster.ExplainedCopy{Node: "n2", State: "replica", Seqno: 11})
 				kept := cluster.Divergence{{VB: 1, Node: "n2", Changes: 1, Missing: 3}}
 				f.manager.Repairs["my orders"] = orchestrator.Repair{Bucket: cluster.JanitorBucketReport{KeptChanges: kept}}
@@ -115,13 +115,13 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 			},
 		},
 		"too few nodes": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.doc.Replicas = 2
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundShort: {"shearpin nodes add NAME=HOST:PORT"}, cluster.FoundInPlace: nil},
 		},
 		"being moved": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.doc.Target = vbmap.Map{{"n 1", "n0"}, {"n2", "n0"}}
 				f.copies = append(f.copies, cluster.ExplainedCopy{Node: "n2", State: "replica"})
 				move := cluster.MoveStatus{Bucket: "my orders", VB: 1, Step: cluster.StepBackfill, WaitingFor: "n2: backfill from n0"}
@@ -130,24 +130,24 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 			found: map[cluster.FindingCode][]string{cluster.FoundMoving: {"shearpin abort-move 'my orders' 1"}},
 		},
 		"past the point of no return": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.running(cluster.Progress{Bucket: "my orders", InFlight: []cluster.MoveStatus{{Bucket: "my orders", VB: 1, Step: cluster.StepTakeover}}})
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundMoving: nil},
 		},
 		"waiting for its turn, in a pause": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.doc.Target = vbmap.Map{{"n 1", "n0"}, {"n2", "n0"}}
 				f.running(cluster.Progress{Bucket: "my orders", State: cluster.Paused})
 			},
 			found: map[cluster.FindingCode][]string{cluster.FoundWaiting: {"shearpin resume"}},
 		},
 		"the rebalance is with another bucket": {
-			is:    func(f *vbucketFacts) { f.running(cluster.Progress{Bucket: "invoices", BucketNumber: 1, Buckets: 2}) },
+			setup: func(f *vbucketFacts) { f.running(cluster.Progress{Bucket: "invoices", BucketNumber: 1, Buckets: 2}) },
 			found: map[cluster.FindingCode][]string{cluster.FoundInPlace: nil},
 		},
 		"left behind": {
-			is: func(f *vbucketFacts) {
+			setup: func(f *vbucketFacts) {
 				f.doc.Target = vbmap.Map{{"n 1", "n0"}, {"n2", "n0"}}
 				f.manager.Reports = []cluster.Report{{ID: "r1", Outcome: cluster.Failed, Cause: []string{"n2 is full"}}}
 			},
@@ -156,7 +156,7 @@ func TestExplainFindsEachProblemOfAVBucketAndItsRemedy(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := factsOf()
-			c.is(f)
+			c.setup(f)
 			e := f.explain()
 			found := map[cluster.FindingCode][]string{}
 			for _, one := range e.Findings {

@@ -92,14 +92,14 @@ type Parts struct {
 // Inspector reports the state of a cluster.
 type Inspector struct {
 	Parts
-	Outlook *planner.Outlook
-	Meter   *meter
-	Log     *eventLog
+	Forecaster *planner.Forecaster
+	Meter      *meter
+	Log        *eventLog
 }
 
 // New returns an inspector whose log keeps the last events, up to the given number.
 func New(p Parts, events int) *Inspector {
-	in := &Inspector{Parts: p, Outlook: planner.NewOutlook(p.System), Log: newEventLog(events)}
+	in := &Inspector{Parts: p, Forecaster: planner.NewForecaster(p.System), Log: newEventLog(events)}
 	in.Meter = newMeter(in.collectGauges)
 	return in
 }
@@ -115,7 +115,7 @@ func (in *Inspector) Observe(ctx context.Context) error {
 		return err
 	}
 	in.Events.Forward(pid, func(event cluster.Event) any {
-		for _, entry := range logged(event) {
+		for _, entry := range logEntries(event) {
 			in.Log.add(entry)
 		}
 		in.Meter.event(event)

@@ -30,7 +30,7 @@ func TestTheStuckGaugeStaysSetUntilSomethingAdvances(t *testing.T) {
 		}
 		return orchestrator.View{Running: &orchestrator.Running{Progress: run.View().Progress}}
 	})
-	stuck := func() float64 { return inspecttest.Figures(t, m)["rebalance_stuck "] }
+	stuck := func() float64 { return inspecttest.MetricValues(t, m)["rebalance_stuck "] }
 	assert.Zero(t, stuck())
 	run.Show(cluster.Progress{Stuck: &cluster.Stuck{}})
 	assert.InDelta(t, 1, stuck(), 0)
@@ -55,7 +55,7 @@ func TestMetricsOfTheJanitor(t *testing.T) {
 		},
 		Kept: map[uint16][]string{9: {"n1"}},
 	}}})
-	found := inspecttest.Figures(t, m)
+	found := inspecttest.MetricValues(t, m)
 	for reason, n := range map[cluster.HoldKind]float64{
 		cluster.HeldConflict: 2, cluster.HeldUnknown: 1, cluster.HeldWaiting: 2, cluster.HeldOrphaned: 1, cluster.HeldLost: 1, cluster.HeldOther: 1,
 	} {
@@ -63,11 +63,11 @@ func TestMetricsOfTheJanitor(t *testing.T) {
 	}
 	assert.InDelta(t, 1, found["janitor_kept_vbuckets orders"], 0)
 	d.JanitorEnded(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Name: "orders"}}})
-	found = inspecttest.Figures(t, m)
+	found = inspecttest.MetricValues(t, m)
 	assert.Zero(t, found["janitor_held_vbuckets orders,conflict"])
 	assert.Zero(t, found["janitor_kept_vbuckets orders"])
 
-	before := inspecttest.Figures(t, m)
+	before := inspecttest.MetricValues(t, m)
 	m.event(cluster.JanitorEnded{Report: cluster.JanitorReport{}})
 	m.event(cluster.JanitorEnded{Report: cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Chains: 1, States: 2, Deletions: 3, Streams: 4}}}})
 	m.event(cluster.JanitorEnded{Report: cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Errs: []error{io.EOF}}}}})
@@ -76,9 +76,9 @@ func TestMetricsOfTheJanitor(t *testing.T) {
 	for _, outcome := range []string{"stopped", "aborted", "failed"} {
 		err := map[string]error{"stopped": cluster.ErrStopped, "aborted": cluster.ErrMoveAborted, "failed": io.EOF}[outcome]
 		m.event(cluster.MoveEnded{Err: &cluster.MoveError{Err: err}})
-		assert.InDelta(t, 1, inspecttest.Figures(t, m)["rebalance_moves_total "+outcome], 0)
+		assert.InDelta(t, 1, inspecttest.MetricValues(t, m)["rebalance_moves_total "+outcome], 0)
 	}
-	after := inspecttest.Figures(t, m)
+	after := inspecttest.MetricValues(t, m)
 	for name, n := range map[string]float64{
 		"janitor_runs_total clean": 1, "janitor_runs_total repaired": 1, "janitor_runs_total problem": 1, "janitor_fixes_total chain": 1,
 		"janitor_fixes_total state": 2, "janitor_fixes_total deletion": 3, "janitor_fixes_total stream": 4,

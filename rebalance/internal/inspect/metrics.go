@@ -31,8 +31,8 @@ func gauge[N ~int | ~int64 | ~uint64 | ~float64](out chan<- prometheus.Metric, d
 	out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), labels...)
 }
 
-func oneIf(is bool) int {
-	if is {
+func oneIf(ok bool) int {
+	if ok {
 		return 1
 	}
 	return 0
@@ -52,7 +52,7 @@ var (
 		"Documents that the current rebalance has to copy, as far as they have been counted: left, done.", "state")
 	heldDesc = newDesc("shearpin_janitor_held_vbuckets",
 		"VBuckets that the janitor left unchanged in its last run, by reason: conflict, unknown, waiting, stray, lost, other.", "bucket", "reason")
-	keptDesc = newDesc("shearpin_janitor_kept_vbuckets",
+	divergedDesc = newDesc("shearpin_janitor_kept_vbuckets",
 		"VBuckets with a diverged copy: one outside the chain that has data which the active lacks.", "bucket")
 	maintenanceDesc = newDesc("shearpin_maintenance",
 		"Whether a maintenance window is open, which suspends automatic actions.")
@@ -203,15 +203,15 @@ func collectOrchestrator(out chan<- prometheus.Metric, now orchestrator.View, in
 		for _, kind := range holdKinds {
 			gauge(out, heldDesc, held[kind], bucket, string(kind))
 		}
-		gauge(out, keptDesc, len(result.Bucket.Kept), bucket)
+		gauge(out, divergedDesc, len(result.Bucket.Kept), bucket)
 	}
 }
 
-func collectBackup(out chan<- prometheus.Metric, bucket string, is cluster.BackupStatus) {
-	if !is.Completed.IsZero() {
-		gauge(out, backupTimeDesc, is.Completed.Unix(), bucket)
+func collectBackup(out chan<- prometheus.Metric, bucket string, status cluster.BackupStatus) {
+	if !status.Completed.IsZero() {
+		gauge(out, backupTimeDesc, status.Completed.Unix(), bucket)
 	}
-	gauge(out, backupFailedDesc, oneIf(is.Error != ""), bucket)
+	gauge(out, backupFailedDesc, oneIf(status.Error != ""), bucket)
 }
 
 // Descriptions of the nodes' metrics. The series of a node stay until it is removed, so that no alert resolves itself.
@@ -306,22 +306,22 @@ var (
 		"The earliest time at which replicas are rebuilt after an automatic failover; missing if no rebuild is pending.")
 )
 
-func collectAutoFailover(out chan<- prometheus.Metric, is cluster.AutoFailover) {
-	if d := is.Decision; d != nil {
+func collectAutoFailover(out chan<- prometheus.Metric, auto cluster.AutoFailover) {
+	if d := auto.Decision; d != nil {
 		gauge(out, autoFailoverDesc, len(d.Nodes), cmp.Or(string(d.Refused), "fail_over"))
 	}
-	if is.Mode != cluster.AutoFailoverOn {
+	if auto.Mode != cluster.AutoFailoverOn {
 		return
 	}
-	gauge(out, countDesc, is.Count)
-	gauge(out, leftDesc, max(0, is.MaxNodes-is.Count))
-	if d := is.Decision; d != nil && d.Refused != "" {
+	gauge(out, countDesc, auto.Count)
+	gauge(out, leftDesc, max(0, auto.MaxNodes-auto.Count))
+	if d := auto.Decision; d != nil && d.Refused != "" {
 		gauge(out, refusedDesc, 1, string(d.Refused))
 		for _, bucket := range d.Waiting {
 			gauge(out, waitingDesc, 1, bucket)
 		}
 	}
-	if is.Rebuild != nil {
-		gauge(out, rebuildDesc, is.Rebuild.At.Unix())
+	if auto.Rebuild != nil {
+		gauge(out, rebuildDesc, auto.Rebuild.At.Unix())
 	}
 }

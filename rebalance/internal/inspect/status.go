@@ -117,11 +117,11 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 			status.Advice = append(status.Advice, cluster.Remedy(advice.Full(n.Node)))
 		}
 	}
-	in.Outlook.Keep(docs)
-	planning, cancel := context.WithTimeout(ctx, planner.OutlookTimeout)
+	in.Forecaster.Keep(docs)
+	planning, cancel := context.WithTimeout(ctx, planner.ForecastTimeout)
 	defer cancel()
 	for i, doc := range docs {
-		bucket, is := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
+		bucket, condition := bucketStatus(doc, now.Repairs[doc.Name]), conditions[i]
 		if stored, err := in.BucketConfig(ctx, doc.Name); err == nil {
 			stored.VBuckets, stored.Replicas = doc.VBuckets, doc.Replicas
 			bucket = settings.Merge(bucket, settings.WithDefaults(stored.BucketConfig))
@@ -134,9 +134,9 @@ func (in *Inspector) Status(ctx context.Context) (cluster.Status, error) {
 		if hold := in.Guard.Problem(nodes.Change, doc.Name, ""); hold != nil {
 			bucket.Hold = hold.Error()
 		}
-		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = is.Losses, is.OutOfSync, is.NotDurable, is.Dead
-		bucket.Map.AwaitingDisk = is.AwaitingDisk
-		for _, stream := range is.Lagging {
+		bucket.Losses, bucket.Map.OutOfSync, bucket.Map.NotDurable, bucket.Map.Dead = condition.Losses, condition.OutOfSync, condition.NotDurable, condition.Dead
+		bucket.Map.AwaitingDisk = condition.AwaitingDisk
+		for _, stream := range condition.Lagging {
 			if len(status.Advice) == 0 && !lacksAgent(status.Nodes, stream.Producer) {
 				status.Advice = remedies(advice.Lagging(stream.Consumer, stream.Producer))
 			}
@@ -178,7 +178,7 @@ func (in *Inspector) toMove(ctx context.Context, doc store.BucketDoc, now orches
 			nodes = kept
 		}
 	}
-	n, known := in.Outlook.Moves(ctx, doc, nodes)
+	n, known := in.Forecaster.Moves(ctx, doc, nodes)
 	return n, !known
 }
 

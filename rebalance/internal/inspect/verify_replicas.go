@@ -218,7 +218,7 @@ func (in *Inspector) compareCopies(ctx context.Context, of copiesOfBucket, r ver
 		if found = now; len(found) == 0 {
 			return nil, read, nil
 		}
-		if !timing.Sleep(ctx, minPollInterval<<(2*round)) { // gives writes that are under way time to arrive
+		if !timing.Sleep(ctx, minPollInterval<<(2*round)) { // gives writes that are in progress time to arrive
 			return nil, read, context.Cause(ctx)
 		}
 	}

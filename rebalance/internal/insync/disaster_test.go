@@ -26,7 +26,7 @@ func TestAfterADisasterOnlyTheRecordedLossesAreTrusted(t *testing.T) {
 	tracker, err = Load(doc, stored)
 	require.NoError(t, err)
 	assert.Equal(t, map[string]Gap{"B": {Forgot: true}, "C": {Forgot: true}}, tracker.Gaps(0, doc.Map[0]))
-	losses := tracker.reported(now, doc.Map)
+	losses := tracker.reportableLosses(now, doc.Map)
 	require.Len(t, losses, 2)
 	assert.True(t, losses[0].Emptied, "a possible loss must not hide a certain one")
 }
@@ -36,9 +36,9 @@ func TestAVBucketIsOnlyReportedAsEmptiedOnceItIsRecreated(t *testing.T) {
 	lost, target := vbmap.Map{{"A"}, {vbmap.Undefined}}, vbmap.Map{{"A"}, {"A"}}
 	tracker.tracking = true
 	tracker.Recreating(now, lost, target)
-	assert.Empty(t, tracker.reported(now, lost))
-	require.Len(t, tracker.reported(now, target), 1)
-	assert.Equal(t, "vb 1 lost all documents, and had to be recreated empty", tracker.reported(now, target)[0].String())
+	assert.Empty(t, tracker.reportableLosses(now, lost))
+	require.Len(t, tracker.reportableLosses(now, target), 1)
+	assert.Equal(t, "vb 1 lost all documents, and had to be recreated empty", tracker.reportableLosses(now, target)[0].String())
 }
 
 // The backup with its documents is kept for as long as the loss is reported.
@@ -49,8 +49,8 @@ func TestAnEmptiedVBucketIsReportedUntilItIsAcknowledged(t *testing.T) {
 		now = now.Add(time.Minute)
 		tracker.Lose(cluster.PossibleLoss{Since: now, Found: now}, 1)
 	}
-	assert.Len(t, tracker.reported(now, chains), maxLosses)
-	losses := tracker.reported(now.Add(2*lossRetention), chains)
+	assert.Len(t, tracker.reportableLosses(now, chains), maxLosses)
+	losses := tracker.reportableLosses(now.Add(2*lossRetention), chains)
 	require.Len(t, losses, 1)
 	assert.True(t, losses[0].Emptied)
 }

@@ -16,8 +16,8 @@
 // So a member of the chain is a voter unless it is excluded: proved to be out of the topology, although the map still names it. A copy that has
 // left the chain stays a voter until there is the same proof.
 //
-// A load is one lifetime of a bucket in an engine, and has an ID. A load is admitted once it has been told to let clients in. Before that it
-// refuses stores, but serves reads, deletes and touches, and lets documents expire.
+// An incarnation is one lifetime of a bucket in an engine, and has an ID. An incarnation is admitted once it has been told to admit clients. Before that it
+// refuses writes, but serves reads, deletes and touches, and lets documents expire.
 //
 // A copy is in sync if it has every acknowledged change, except those of the last few seconds. Those may be durable writes, so a failover
 // needs both a survivor that is in sync and enough voters.
@@ -40,15 +40,15 @@
 //     durable writes, so a move that keeps the active only waits, and changes no topology first.
 //     A new active only gets its streams once the map names it, so until then no replica can confirm its writes. But one without replicas
 //     acknowledges writes alone. [TakenOver] reports those in its failover, and [poll.successorForgot] after its crash.
-//  5. A voter may lose writes that it has confirmed, in a crash or a rollback. [Tracker.restarted] and [Tracker.MayRollBack] then set [Gap].Forgot
-//     until it has caught up. Every answer has the ID of its load, and a new or unknown ID counts as a crash unless a clean stop is proved.
-//     Only a repair admits a load, after comparing its copies and storing its ID. Until then the load has no streams and takes no part in a move,
-//     so it can acknowledge no durable write that needs a replica. A repair's commands name the load that they rely on, and so does the end of
+//  5. A voter may lose writes that it has confirmed, in a crash or a rollback. [Tracker.detectRestart] and [Tracker.MayRollBack] then set [Gap].Forgot
+//     until it has caught up. Every answer has the ID of its incarnation, and a new or unknown ID counts as a crash unless a clean stop is proved.
+//     Only a repair admits an incarnation, after comparing its copies and storing its ID. Until then the incarnation has no streams and takes no part in a move,
+//     so it can acknowledge no durable write that needs a replica. A repair's commands name the incarnation that they rely on, and so does the end of
 //     a failover's write block. A restarted active is compared by the content of its file at startup: see unadmitted.go. If it has both lost changes and
 //     made new ones, a replica replaces it under steps 6 to 8. So does one that has its whole
 //     file, but the possible loss is then reported.
 //     A copy whose files may have been put back counts as having forgotten until the others show
-//     that they have no more: see unchanged.go. A load that refuses admission for good has
+//     that they have no more: see unchanged.go. An incarnation that refuses admission permanently has
 //     acknowledged nothing, so it may be ended as in a crash: see refused.go.
 //  6. A failover is refused if the voters that are lost or have forgotten are a majority, or if no survivor is in sync: [Tracker.Lacks].
 //     Otherwise each write is on one of the survivors.
@@ -70,7 +70,7 @@
 // A copy of an ephemeral bucket is missing after any restart. That never counts as a clean stop, and the copy has forgotten everything until it has
 // been built again. So its worker may report all that it has as persisted, because it can't lose only a part of it.
 //
-// Loads have no ID if their agent is of release 0.6, or was when they began. Such a load counts as the same while it admits clients, and as a
+// Incarnations have no ID if their agent is of release 0.6, or was when they began. Such an incarnation counts as the same while it admits clients, and as a
 // new one at each poll that finds it refusing them. Its copies are never called unadmitted.
 //
 // # What engines do
@@ -82,8 +82,8 @@
 //     TestAReplicaConfirmsNothingUntilItsBackfillIsOnDisk.
 //   - Only an active without replicas acknowledges alone: TestAnActiveWithoutReplicasAcknowledgesAloneUnlessItsChainHasEmptySlots,
 //     TestAnActiveWithoutATopologyRefusesDurableWrites and TestAnActiveWithoutStreamsAcknowledgesNoDurableWrite.
-//   - A load keeps the ID that it was given: TestEachIncarnationHasTheUUIDItWasCreatedWith.
-//   - A load refuses stores until it is admitted, but still changes: TestARestartedNodeReloadsItsActivesAndRefusesWrites,
+//   - An incarnation keeps the ID that it was given: TestEachIncarnationHasTheUUIDItWasCreatedWith.
+//   - An incarnation refuses writes until it is admitted, but still changes: TestARestartedNodeReloadsItsActivesAndRefusesWrites,
 //     TestEveryCommandInEveryState and TestDocumentsExpireBeforeAdmission.
 //   - A warm-up that can't write rules out admission: TestABucketLoadedOnAFullDiskIsNeverAdmitted.
 //   - A crash gives each active a new branch, and a clean stop doesn't: TestACrashOnlyAddsBranchesToActives and TestACleanStopAddsNoBranch.

@@ -109,7 +109,7 @@ type member struct {
 	active string
 }
 
-func (p *poll) answered(node string) bool                  { _, ok := p.Answers[node]; return ok }
+func (p *poll) hasAnswered(node string) bool               { _, ok := p.Answers[node]; return ok }
 func (p *poll) copy(vb uint16, node string) workercmd.Copy { return p.Answers[node].Copies[vb] }
 
 // serves reports whether clients can write to a copy.
@@ -121,8 +121,8 @@ func (p *poll) follows(vb uint16, node, active string) bool {
 	return p.Answers[node].Streams[vb] == active
 }
 
-// fed reports whether a replica streams from an active that serves clients.
-func (p *poll) fed(c member) bool {
+// isStreaming reports whether a replica streams from an active that serves clients.
+func (p *poll) isStreaming(c member) bool {
 	return p.serves(c.VB, c.active) && p.follows(c.VB, c.Node, c.active)
 }
 
@@ -135,10 +135,10 @@ func (t *Tracker) Observe(in Poll) {
 	for name, newest := range p.Newest {
 		t.backdate(name, newest, p.Answers[name])
 	}
-	admitted := slices.ContainsFunc(slices.Collect(maps.Values(t.loads)), func(is load) bool { return is.Admitted })
+	admitted := slices.ContainsFunc(slices.Collect(maps.Values(t.incarnations)), func(inc incarnation) bool { return inc.Admitted })
 	for name, answer := range p.Answers {
-		_, known := t.loads[name]
-		p.restarts[name] = t.restarted(name, answer)
+		_, known := t.incarnations[name]
+		p.restarts[name] = t.detectRestart(name, answer)
 		if known && p.restarts[name] != none && answer.Load != "" && !answer.Admits {
 			t.noteUnadmitted(p, name)
 		}
@@ -146,7 +146,7 @@ func (t *Tracker) Observe(in Poll) {
 		t.node(name).confirmed, t.node(name).unanswered = nil, time.Time{}
 	}
 	for _, name := range p.Map.Nodes() {
-		if n := t.node(name); !p.answered(name) && n.unanswered.IsZero() {
+		if n := t.node(name); !p.hasAnswered(name) && n.unanswered.IsZero() {
 			n.unanswered = p.At
 		}
 	}
@@ -157,7 +157,7 @@ func (t *Tracker) Observe(in Poll) {
 		return
 	}
 	var unsaved disks
-	if p.before = t.gaps; !t.steady(p, t.observed) {
+	if p.before = t.gaps; !t.isSteady(p, t.observed) {
 		settled := !t.Unsettled()
 		unsaved = t.judge(p)
 		t.observed = t.keepIf(settled && len(unsaved) == 0, p)
@@ -190,7 +190,7 @@ func (t *Tracker) judge(p *poll) disks {
 			t.noteUnsaved(p, member{Key{vb, successor}, successor}, disks)
 		}
 		t.prove(p, vb, chain)
-		t.recommitted(p, vb, chain)
+		t.forgetRecommitted(p, vb, chain)
 	}
 	t.goals = goals
 	return disks
@@ -214,7 +214,7 @@ func (t *Tracker) track(p *poll) bool {
 	case t.tracking:
 	case served || p.suspect || p.hasDocuments():
 		t.tracking, t.dirty = true, true
-	case all(p.Map.Nodes(), p.answered): // a silent node may have documents
+	case all(p.Map.Nodes(), p.hasAnswered): // a silent node may have documents
 		for name := range p.Answers {
 			t.savedUntil[name], t.node(name).persisting = p.At, persistGoal{began: p.At}
 		}
@@ -240,15 +240,15 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 		since = earlier(since, gap.Since)
 	}
 	_, activeBehind := p.before[Key{c.VB, c.active}]
-	lagging := c.Node != c.active && t.lagging(p, c)
+	lagging := c.Node != c.active && t.isLagging(p, c)
 	restart := intact
-	if p.answered(c.Node) {
+	if p.hasAnswered(c.Node) {
 		restart = t.judgeRestart(p, c.Key, chain)
 	}
 	switch {
-	case p.fed(c) && t.reached(p, c) && !lagging && !activeBehind:
+	case p.isStreaming(c) && t.hasCaughtUp(p, c) && !lagging && !activeBehind:
 		return Gap{}, false
-	case p.answered(c.Node) && p.copy(c.VB, c.Node).State == mcbp.VBucketMissing:
+	case p.hasAnswered(c.Node) && p.copy(c.VB, c.Node).State == mcbp.VBucketMissing:
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
 	case p.successorForgot(c):
 		return Gap{Forgot: true, Excluded: gap.Excluded}, true
@@ -256,17 +256,17 @@ func (t *Tracker) nextGap(p *poll, c member, chain vbmap.Chain) (gap Gap, behind
 		// The other copies can't close a gap that has another cause.
 		waits := restart == undecided && (!behind || gap.Undecided || !gap.Forgot && c.Node != c.active)
 		return Gap{Since: since, Forgot: true, Undecided: waits, Excluded: gap.Excluded}, true
-	case gap.Undecided && p.answered(c.Node): // a replica still has to show that it has caught up
+	case gap.Undecided && p.hasAnswered(c.Node): // a replica still has to show that it has caught up
 		return Gap{Since: since, Excluded: gap.Excluded}, c.Node != c.active
-	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.fed(c)):
+	case !behind && (lagging || c.Node != c.active && p.serves(c.VB, c.active) && !p.isStreaming(c)):
 		return Gap{Since: since}, true
 	}
 	return gap, behind
 }
 
-// reached reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
+// hasCaughtUp reports whether a replica has reached its active's seqno from this poll or the previous one. Under load, it may always trail this poll.
 // A replica on a restarted node only counts once the node admits clients, because an agent of release 0.6 restores its stream earlier.
-func (t *Tracker) reached(p *poll, c member) bool {
+func (t *Tracker) hasCaughtUp(p *poll, c member) bool {
 	has := p.copy(c.VB, c.Node).Complete
 	goal, hasGoal := t.goals[c.Key]
 	return p.Answers[c.Node].Admits && (has >= p.copy(c.VB, c.active).HighSeqno || hasGoal && has >= goal)

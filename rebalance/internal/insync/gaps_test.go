@@ -29,7 +29,7 @@ import (
 //	choose [map=(A, B)]             the repair decides on this chain, or on the old one
 //	gone A                           A sends its last byte
 //	serving A                        a failover is checked, and A is not known to be gone
-//	admit A                         A lets clients in
+//	admit A                         A admits clients
 //	exclude C                       the active has confirmed a topology without C
 //	claim                           a rebalance claims the bucket
 //	older-release                   a manager of an older release has claimed it
@@ -134,7 +134,7 @@ func TestGaps(t *testing.T) {
 				now = now.Add(minutes(t, arg.Vals[0]))
 			}
 		}
-		return tellGaps(g, chain)
+		return describeGaps(g, chain)
 	})
 }
 
@@ -158,17 +158,17 @@ func newAnswer(t *testing.T, words []string) workercmd.Copies {
 	require.NoError(t, err)
 	seqno, err := strconv.ParseUint(high, 10, 64)
 	require.NoError(t, err)
-	is := workercmd.Copy{State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}
+	vbCopy := workercmd.Copy{State: state, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: 1}
 	answer := workercmd.Copies{Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Admits: true}
 	for _, detail := range words[1:] {
 		switch what, value, _ := strings.Cut(detail, " "); what {
 		case "from":
 			answer.Streams[0] = value
 		case "disk":
-			is.Persisted, err = strconv.ParseUint(value, 10, 64)
+			vbCopy.Persisted, err = strconv.ParseUint(value, 10, 64)
 			require.NoError(t, err)
 		case "counts":
-			is.Topology = [][]string{strings.Fields(value)}
+			vbCopy.Topology = [][]string{strings.Fields(value)}
 		case "refusing":
 			answer.Admits = false
 		case "newest":
@@ -181,17 +181,17 @@ func newAnswer(t *testing.T, words []string) workercmd.Copies {
 			require.NoError(t, err)
 			answer.Heard, answer.Silent = map[string]time.Duration{node: time.Minute}, map[string]time.Duration{node: silence}
 		case "lag":
-			is.Lag, err = time.ParseDuration(value)
+			vbCopy.Lag, err = time.ParseDuration(value)
 			require.NoError(t, err)
 		case "uuid":
-			is.UUID, err = strconv.ParseUint(value, 10, 64)
+			vbCopy.UUID, err = strconv.ParseUint(value, 10, 64)
 			require.NoError(t, err)
 		default:
 			require.Fail(t, "no such detail", "%q", detail)
 		}
 	}
 	if state != mcbp.VBucketMissing {
-		answer.Copies[0] = is
+		answer.Copies[0] = vbCopy
 	}
 	return answer
 }
@@ -202,7 +202,7 @@ func minutes(t *testing.T, word string) time.Duration {
 	return time.Duration(n) * time.Minute
 }
 
-func tellGaps(g *Tracker, chain vbmap.Chain) string {
+func describeGaps(g *Tracker, chain vbmap.Chain) string {
 	var text strings.Builder
 	for _, node := range chain.Members() {
 		if gap, ok := g.gaps[Key{0, node}]; ok {
@@ -245,14 +245,14 @@ func TestCleanlyStoppedNodesHaveLostNoWrites(t *testing.T) {
 	answers := map[string]workercmd.Copies{}
 	observe := func(admits bool) {
 		for i, node := range []string{"A", "B"} {
-			is := workercmd.Copies{Admits: admits, Copies: map[uint16]workercmd.Copy{
+			copies := workercmd.Copies{Admits: admits, Copies: map[uint16]workercmd.Copy{
 				uint16(i):     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
 				uint16(1 - i): {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
 			}}
 			if admits {
-				is.Streams = map[uint16]string{uint16(1 - i): chains[1-i].Active()}
+				copies.Streams = map[uint16]string{uint16(1 - i): chains[1-i].Active()}
 			}
-			answers[node] = is
+			answers[node] = copies
 		}
 	}
 	g := New()

@@ -65,7 +65,7 @@ func (t *Tracker) takeSnapshots(p *poll) {
 	}
 }
 
-// Admitted records that a restarted node lets clients in from now on.
+// Admitted records that a restarted node admits clients from now on.
 func (t *Tracker) Admitted(name string, now time.Time) {
 	t.node(name).snapshots = []snapshot{{at: now}} // clients have written nothing yet
 	t.ForgetRefusal(name)
@@ -73,7 +73,7 @@ func (t *Tracker) Admitted(name string, now time.Time) {
 
 // LastHeard records when a node last sent something before it went down. The time may be zero.
 func (t *Tracker) LastHeard(name string, at time.Time) {
-	if n := t.node(name); !t.neverAdmitted(name) {
+	if n := t.node(name); !t.wasNeverAdmitted(name) {
 		n.serving = later(n.serving, at)
 	}
 }
@@ -92,7 +92,7 @@ func (t *Tracker) noteSignsOfLife(p *poll) {
 			t.node(name).serving = later(t.node(name).serving, p.At)
 		}
 		for producer := range answer.Heard {
-			restarted := p.answered(producer) && !p.Answers[producer].Admits // a restarted producer talks to its replicas before it serves clients
+			restarted := p.hasAnswered(producer) && !p.Answers[producer].Admits // a restarted producer talks to its replicas before it serves clients
 			if at := (link{producer, name}); t.heard[at].IsZero() || producer != name && streamsFrom(answer, producer) && !restarted {
 				t.heard[at] = later(t.heard[at], p.At.Add(-silence(answer, producer)))
 			}
@@ -113,7 +113,7 @@ func streamsFrom(answer workercmd.Copies, producer string) bool {
 func (t *Tracker) noteSilence(p *poll) (changed bool) {
 	before := maps.Clone(t.silent)
 	for name := range t.traces {
-		t.silent[name] = !p.answered(name) && !slices.Contains(p.Heard, name)
+		t.silent[name] = !p.hasAnswered(name) && !slices.Contains(p.Heard, name)
 	}
 	return !maps.Equal(before, t.silent)
 }
@@ -123,14 +123,14 @@ func silence(answer workercmd.Copies, producer string) time.Duration {
 	return max(answer.Silent[producer], answer.Heard[producer]-time.Minute)
 }
 
-// lagging reports whether a replica can't be trusted to have all but the latest changes of its active.
-func (t *Tracker) lagging(p *poll, c member) bool {
+// isLagging reports whether a replica can't be trusted to have all but the latest changes of its active.
+func (t *Tracker) isLagging(p *poll, c member) bool {
 	active, replica := p.copy(c.VB, c.active), p.copy(c.VB, c.Node)
 	if p.Answers[c.active].Admits {
 		overdue := func(s snapshot) bool {
 			return p.At.Sub(s.at) > maxLag && s.copies[c.VB].UUID == active.UUID && s.aheadOf(c.VB, replica)
 		}
-		return p.fed(c) && (silence(p.Answers[c.Node], c.active) > maxLag || slices.ContainsFunc(t.node(c.active).snapshots, overdue))
+		return p.isStreaming(c) && (silence(p.Answers[c.Node], c.active) > maxLag || slices.ContainsFunc(t.node(c.active).snapshots, overdue))
 	}
 	// The active is silent, or has been restarted.
 	lastState := active.State
@@ -138,11 +138,11 @@ func (t *Tracker) lagging(p *poll, c member) bool {
 		lastState = copies[c.VB].State
 	}
 	switch {
-	case !p.answered(c.Node) && !p.answered(c.active):
+	case !p.hasAnswered(c.Node) && !p.hasAnswered(c.active):
 		return false // the replica may bring proof later, unless the active serves again by then
 	case lastState == mcbp.VBucketDead:
 		return false // it took no writes
-	case p.answered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.answered(c.Node) || active.HighSeqno <= replica.Complete):
+	case p.hasAnswered(c.active) && t.inSync(Key{c.VB, c.active}) && (!p.hasAnswered(c.Node) || active.HighSeqno <= replica.Complete):
 		return false // it has lost nothing in the restart
 	}
 	lost, judged := t.lostAt(p.At, c)

@@ -80,15 +80,15 @@ func (t *Tracker) WithoutNodes(nodes []string, chains vbmap.Map, up func(node st
 			}
 			loss = t.Lacks(vb, chain, candidates)
 		}
-		if loss = wider(loss, t.Endangered(vb, chain, survivors)); loss != nil {
+		if loss = mergeLosses(loss, t.Endangered(vb, chain, survivors)); loss != nil {
 			losses = AddLoss(losses, *loss, vb)
 		}
 	}
 	return losses
 }
 
-// wider returns a loss that covers both a and b. Either may be nil.
-func wider(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
+// mergeLosses returns a loss that covers both a and b. Either may be nil.
+func mergeLosses(a, b *cluster.PossibleLoss) *cluster.PossibleLoss {
 	switch {
 	case b == nil:
 		return a
@@ -109,7 +109,7 @@ func (t *Tracker) Decided(now time.Time, vb uint16, before, after vbmap.Chain, a
 	if (!t.inSync(active) || active.Node != before.Active()) && len(before.Members()) > 0 {
 		loss = t.Lacks(vb, before, lists.Keep(before.Members(), func(node string) bool { _, answered := answers[node]; return answered }))
 	}
-	if loss = wider(loss, t.Endangered(vb, before, after.Members())); loss != nil {
+	if loss = mergeLosses(loss, t.Endangered(vb, before, after.Members())); loss != nil {
 		emptied := answers[active.Node].Copies[vb].State == mcbp.VBucketMissing && loss.Since.Equal(cluster.Unwatched)
 		loss = &cluster.PossibleLoss{Since: loss.Since, Found: now, Emptied: emptied}
 		t.Lose(*loss, vb)
@@ -140,11 +140,11 @@ type inheritance struct {
 
 // Endangered returns the inherited writes that may be lost if only some members of a chain are left, or nil.
 func (t *Tracker) Endangered(vb uint16, chain vbmap.Chain, survivors []string) *cluster.PossibleLoss {
-	is, inherits := t.inherited[vb]
+	inheritance, inherits := t.inherited[vb]
 	if !inherits || !slices.Contains(survivors, chain.Active()) || !Durable(chain) || Majority(len(survivors), len(chain)) {
 		return nil
 	}
-	return &cluster.PossibleLoss{Since: later(is.Since, cluster.Unwatched)}
+	return &cluster.PossibleLoss{Since: later(inheritance.Since, cluster.Unwatched)}
 }
 
 // inherit records what an active inherits from its predecessor, if it is new or was restarted.
@@ -153,21 +153,21 @@ func (t *Tracker) inherit(vb uint16, predecessor string, answer workercmd.Copies
 	if answer.Admits && active.State == mcbp.VBucketActive || active.LastDurable() == 0 {
 		return
 	}
-	is := inheritance{active.LastDurable(), t.inSyncUntil(predecessor)}
+	inheritance := inheritance{active.LastDurable(), t.inSyncUntil(predecessor)}
 	was, had := t.inherited[vb]
 	if had {
-		is.Since = earlier(is.Since, was.Since)
+		inheritance.Since = earlier(inheritance.Since, was.Since)
 	}
-	t.inherited[vb], t.dirty = is, t.dirty || is != was
+	t.inherited[vb], t.dirty = inheritance, t.dirty || inheritance != was
 }
 
-// recommitted forgets inherited writes once a majority has received them from the new active.
-func (t *Tracker) recommitted(p *poll, vb uint16, chain vbmap.Chain) {
-	is, inherits := t.inherited[vb]
+// forgetRecommitted forgets inherited writes once a majority has received them from the new active.
+func (t *Tracker) forgetRecommitted(p *poll, vb uint16, chain vbmap.Chain) {
+	inheritance, inherits := t.inherited[vb]
 	if !inherits || !p.serves(vb, chain.Active()) {
 		return
 	}
-	seqno := min(is.Seqno, p.copy(vb, chain.Active()).HighPrepared)
+	seqno := min(inheritance.Seqno, p.copy(vb, chain.Active()).HighPrepared)
 	confirming := lists.Keep(chain.Replicas(), func(node string) bool {
 		return t.inSync(Key{vb, node}) && p.follows(vb, node, chain.Active()) && p.copy(vb, node).HighPrepared >= seqno
 	})
@@ -258,8 +258,8 @@ func (t *Tracker) Distrust(now time.Time, doc store.BucketDoc) {
 	}
 }
 
-// reported returns the history, without the vbuckets that have yet to be recreated.
-func (t *Tracker) reported(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
+// reportableLosses returns the history, without the vbuckets that have yet to be recreated.
+func (t *Tracker) reportableLosses(now time.Time, chains vbmap.Map) []cluster.PossibleLoss {
 	losses := cloneLosses(t.losses)
 	for i, loss := range losses {
 		losses[i].VBuckets = slices.DeleteFunc(loss.VBuckets, func(vb uint16) bool {

@@ -32,9 +32,9 @@ type record struct {
 }
 
 type nodeRecord struct {
-	trace
+	branchSummary
 	// Load is nil if release 0.6 has written the record.
-	Load       *load             `json:"load,omitempty"`
+	Load       *incarnation      `json:"load,omitempty"`
 	Unadmitted map[uint16]uint64 `json:"unadmitted,omitempty"`
 	Until      time.Time         `json:"until,omitzero"`
 	Silent     bool              `json:"silent,omitempty"`
@@ -58,7 +58,7 @@ const untracked = "/untracked"
 
 // TakeRecord returns the record to store for a bucket, or nil if nothing has changed. If storing it fails, call [Tracker.NotStored].
 func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
-	if !t.dirty || !t.tracking && len(t.loads) == 0 {
+	if !t.dirty || !t.tracking && len(t.incarnations) == 0 {
 		return nil, nil
 	}
 	if t.dirty = false; !t.tracking {
@@ -74,12 +74,12 @@ func (t *Tracker) TakeRecord(uuid string) ([]byte, error) {
 		Schema: store.SchemaVersion, UUID: uuid, Noted: t.noted, Epoch: t.epoch, VotersEpoch: t.epoch,
 		Nodes: map[string]nodeRecord{}, Gaps: grouped(t.gaps), Departed: grouped(departed), Losses: t.losses, Inherited: t.inherited,
 	}
-	for name, is := range t.traces {
-		r.Nodes[name] = nodeRecord{trace: is, Until: t.savedUntil[name], Silent: t.silent[name]}
+	for name, summary := range t.traces {
+		r.Nodes[name] = nodeRecord{branchSummary: summary, Until: t.savedUntil[name], Silent: t.silent[name]}
 	}
-	for name, is := range t.loads {
+	for name, inc := range t.incarnations {
 		node := r.Nodes[name]
-		node.Load, node.Unadmitted = &is, map[uint16]uint64{}
+		node.Load, node.Unadmitted = &inc, map[uint16]uint64{}
 		r.Nodes[name] = node
 	}
 	for key, loaded := range t.unadmitted {
@@ -152,13 +152,13 @@ func Load(doc store.BucketDoc, value []byte) (*Tracker, error) {
 		slices.Sort(t.departed[key.VB])
 	}
 	maps.Copy(t.inherited, r.Inherited)
-	for name, is := range r.Nodes {
-		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).goneAtHandover = is.trace, is.Until, is.Silent, is.Silent
-		if is.Load == nil {
+	for name, record := range r.Nodes {
+		t.traces[name], t.savedUntil[name], t.silent[name], t.node(name).goneAtHandover = record.branchSummary, record.Until, record.Silent, record.Silent
+		if record.Load == nil {
 			continue
 		}
-		t.loads[name] = *is.Load
-		for vb, loaded := range is.Unadmitted {
+		t.incarnations[name] = *record.Load
+		for vb, loaded := range record.Unadmitted {
 			if int(vb) < len(doc.Map) {
 				t.unadmitted[Key{vb, name}] = loaded
 			}
@@ -183,8 +183,8 @@ func (t *Tracker) SetClock(now time.Time) {
 		gap.Since = local(gap.Since)
 		t.gaps[key] = gap
 	}
-	for vb, is := range t.inherited {
-		t.inherited[vb] = inheritance{is.Seqno, local(is.Since)}
+	for vb, current := range t.inherited {
+		t.inherited[vb] = inheritance{current.Seqno, local(current.Since)}
 	}
 	for i, loss := range t.losses {
 		if loss.Since.After(now) {

@@ -1,26 +1,26 @@
 package insync
 
-// An engine that can't write to its disk during a warm-up refuses admission for that whole load,
-// even once there is room. Such a load has acknowledged no store and has had no stream. So its
+// An engine that can't write to its disk during a warm-up refuses admission for that whole incarnation,
+// even once there is room. Such an incarnation has acknowledged no write and has had no stream. So its
 // replicas miss nothing however long it runs, and ending it loses nothing.
 
-// AdmissionRefused takes back [Tracker.Admitting], because the node's load can never be admitted.
+// AdmissionRefused takes back [Tracker.Admitting], because the node's incarnation can never be admitted.
 func (t *Tracker) AdmissionRefused(name string) {
-	id := t.loads[name].ID
-	t.loads[name], t.dirty = load{ID: id, Refused: id}, true
+	id := t.incarnations[name].ID
+	t.incarnations[name], t.dirty = incarnation{ID: id, Refused: id}, true
 }
 
-// HasRefused reports whether a node's last known load has refused admission.
+// HasRefused reports whether a node's last known incarnation has refused admission.
 func (t *Tracker) HasRefused(name string) bool {
-	last := t.loads[name]
+	last := t.incarnations[name]
 	return last.Refused != "" && last.Refused == last.ID
 }
 
-// RefusedLoads returns the ID of the last load that has refused admission, for each node that
+// RefusedIncarnations returns the ID of the last incarnation that has refused admission, for each node that
 // hasn't been admitted since.
-func (t *Tracker) RefusedLoads() map[string]string {
+func (t *Tracker) RefusedIncarnations() map[string]string {
 	ids := map[string]string{}
-	for name, last := range t.loads {
+	for name, last := range t.incarnations {
 		if last.Refused != "" {
 			ids[name] = last.Refused
 		}
@@ -28,15 +28,15 @@ func (t *Tracker) RefusedLoads() map[string]string {
 	return ids
 }
 
-// ForgetRefusal is for a node that has been admitted, or has left the bucket and ended its load.
+// ForgetRefusal is for a node that has been admitted, or has left the bucket and ended its incarnation.
 func (t *Tracker) ForgetRefusal(name string) {
-	if last := t.loads[name]; last.Refused != "" {
+	if last := t.incarnations[name]; last.Refused != "" {
 		last.Refused = ""
-		t.loads[name], t.dirty = last, true
+		t.incarnations[name], t.dirty = last, true
 	}
 }
 
 // isShutSinceRefusal reports whether a node has provably let no client in since it refused admission.
 func (t *Tracker) isShutSinceRefusal(name string) bool {
-	return t.loads[name].Refused != "" && t.neverAdmitted(name)
+	return t.incarnations[name].Refused != "" && t.wasNeverAdmitted(name)
 }

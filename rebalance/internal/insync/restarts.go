@@ -9,24 +9,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
 )
 
-// An engine that is restarted has only what is in its files. The ID of its load shows the restart. This file decides whether the stop before it is
+// An engine that is restarted has only what is in its files. The ID of its incarnation shows the restart. This file decides whether the stop before it is
 // proved to have been clean, and otherwise since when changes may be missing.
 
-// load describes one lifetime of the bucket in a node's engine.
-type load struct {
-	// ID is empty if the load has none.
+// incarnation describes one lifetime of the bucket in a node's engine.
+type incarnation struct {
+	// ID is empty if the incarnation has none.
 	ID string `json:"id,omitempty"`
-	// Admitted means that the load may have let clients in.
+	// Admitted means that the incarnation may have admitted clients.
 	Admitted bool `json:"admitted,omitempty"`
-	// Emptied means that a flush has emptied the node's copies while it refused clients, so that its next load has nothing to forget.
+	// Emptied means that a flush has emptied the node's copies while it refused clients, so that its next incarnation has nothing to forget.
 	Emptied bool `json:"emptied,omitempty"`
-	// Refused is the ID of the last load that has refused admission, until another one is admitted.
+	// Refused is the ID of the last incarnation that has refused admission, until another one is admitted.
 	Refused string `json:"refused,omitempty"`
 }
 
-// trace sums up a node's copies. After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean stop. The sums
+// branchSummary sums up a node's copies. After a crash, an engine begins a new branch in each active, so unchanged branches prove a clean stop. The sums
 // of seqnos prove nothing: they can only reveal that the engine was then given older files.
-type trace struct {
+type branchSummary struct {
 	// Branches is the sum of the actives' branch UUIDs, Seqnos the sum of all high seqnos, and OnDisk that of all persisted seqnos.
 	Branches uint64 `json:"branches"`
 	Seqnos   uint64 `json:"seqnos"`
@@ -42,27 +42,27 @@ type trace struct {
 	Addr string `json:"addr,omitempty"`
 }
 
-// Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was given other files, whatever their seqnos.
+// Branch is an entry in the failover log of a copy. If a restarted node lacks it, the node was given other files, regardless of their seqnos.
 type Branch struct {
 	VB   uint16 `json:"vb"`
 	UUID uint64 `json:"uuid"`
 }
 
-func traceOf(answer workercmd.Copies) (t trace) {
-	t.Addr = answer.Addr
-	for _, is := range answer.Copies {
-		t.Seqnos, t.OnDisk = t.Seqnos+is.HighSeqno, t.OnDisk+is.Persisted
-		if is.State == mcbp.VBucketActive {
-			t.Branches, t.Written, t.Saved = t.Branches+is.UUID, t.Written+is.HighSeqno, t.Saved+is.Persisted
+func traceOf(answer workercmd.Copies) (s branchSummary) {
+	s.Addr = answer.Addr
+	for _, vbCopy := range answer.Copies {
+		s.Seqnos, s.OnDisk = s.Seqnos+vbCopy.HighSeqno, s.OnDisk+vbCopy.Persisted
+		if vbCopy.State == mcbp.VBucketActive {
+			s.Branches, s.Written, s.Saved = s.Branches+vbCopy.UUID, s.Written+vbCopy.HighSeqno, s.Saved+vbCopy.Persisted
 		}
 	}
-	return t
+	return s
 }
 
-// next returns the trace for a later answer of the same load.
-func (t trace) next(answer workercmd.Copies) trace {
+// next returns the trace for a later answer of the same incarnation.
+func (s branchSummary) next(answer workercmd.Copies) branchSummary {
 	now := traceOf(answer)
-	now.Started, now.Sample, now.Branched = t.Started, sampleOf(answer), t.Branched+now.Branches-t.Branches
+	now.Started, now.Sample, now.Branched = s.Started, sampleOf(answer), s.Branched+now.Branches-s.Branches
 	return now
 }
 
@@ -72,9 +72,9 @@ func asLoaded(answer workercmd.Copies) workercmd.Copies {
 		answer.Copies = maps.Clone(answer.Copies)
 	}
 	for vb, seqno := range answer.Loaded {
-		is := answer.Copies[vb]
-		is.HighSeqno = min(is.HighSeqno, seqno)
-		answer.Copies[vb] = is
+		vbCopy := answer.Copies[vb]
+		vbCopy.HighSeqno = min(vbCopy.HighSeqno, seqno)
+		answer.Copies[vb] = vbCopy
 	}
 	return answer
 }
@@ -82,11 +82,11 @@ func asLoaded(answer workercmd.Copies) workercmd.Copies {
 // sampleOf returns the newest branch of the first active, or else of the first copy with data.
 func sampleOf(answer workercmd.Copies) (sample Branch) {
 	active := false
-	for vb, is := range answer.Copies {
-		if is.State == mcbp.VBucketActive && (!active || vb < sample.VB) {
-			sample, active = Branch{vb, is.UUID}, true
-		} else if !active && is.HighSeqno > 0 && is.UUID != 0 && (sample.UUID == 0 || vb < sample.VB) {
-			sample = Branch{vb, is.UUID}
+	for vb, vbCopy := range answer.Copies {
+		if vbCopy.State == mcbp.VBucketActive && (!active || vb < sample.VB) {
+			sample, active = Branch{vb, vbCopy.UUID}, true
+		} else if !active && vbCopy.HighSeqno > 0 && vbCopy.UUID != 0 && (sample.UUID == 0 || vb < sample.VB) {
+			sample = Branch{vb, vbCopy.UUID}
 		}
 	}
 	return sample
@@ -96,7 +96,7 @@ func sampleOf(answer workercmd.Copies) (sample Branch) {
 type restart uint8
 
 const (
-	// none means that the load is the same.
+	// none means that the incarnation is the same.
 	none restart = iota
 	// clean means a restart after a clean stop.
 	clean
@@ -108,69 +108,69 @@ const (
 	unproved
 	// killed means that a clean stop isn't proved, or that the engine was given older files.
 	killed
-	// stillRefusing is the fallback for a load without an ID that has refused clients since the last poll. It may have been killed again. But its actives
+	// stillRefusing is the fallback for an incarnation without an ID that has refused clients since the last poll. It may have been killed again. But its actives
 	// have acknowledged nothing meanwhile, so only its replicas may have forgotten something.
 	stillRefusing
 )
 
-// sameLoad reports whether an answer is from the load that was judged last. If one of them has no ID, the only evidence is whether the node admits
-// clients: if it does, some manager has judged the load.
-func (t *Tracker) sameLoad(name string, answer workercmd.Copies) bool {
-	if was := t.loads[name].ID; was != "" && answer.Load != "" {
+// isSameIncarnation reports whether an answer is from the incarnation that was judged last. If one of them has no ID, the only evidence is whether the node admits
+// clients: if it does, some manager has judged the incarnation.
+func (t *Tracker) isSameIncarnation(name string, answer workercmd.Copies) bool {
+	if was := t.incarnations[name].ID; was != "" && answer.Load != "" {
 		return was == answer.Load
 	}
 	return answer.Admits
 }
 
-// neverAdmitted reports whether a node's last known load has never let clients in.
-func (t *Tracker) neverAdmitted(name string) bool {
-	is, known := t.loads[name]
-	return known && !is.Admitted
+// wasNeverAdmitted reports whether a node's last known incarnation has never admitted clients.
+func (t *Tracker) wasNeverAdmitted(name string) bool {
+	inc, known := t.incarnations[name]
+	return known && !inc.Admitted
 }
 
-// restarted finds out whether and how a node's engine was restarted, and records its load and trace.
-func (t *Tracker) restarted(name string, answer workercmd.Copies) (found restart) {
-	was, before := t.traces[name], t.loads[name]
-	is, loaded := was.next(answer), traceOf(asLoaded(answer))
+// detectRestart finds out whether and how a node's engine was restarted, and records its incarnation and trace.
+func (t *Tracker) detectRestart(name string, answer workercmd.Copies) (found restart) {
+	was, before := t.traces[name], t.incarnations[name]
+	summary, loaded := was.next(answer), traceOf(asLoaded(answer))
 	noLess := loaded.Seqnos >= was.Seqnos && loaded.Written >= was.Written
 	switch {
-	case t.sameLoad(name, answer), before.Emptied:
-	case was.Addr != "" && is.Addr != was.Addr:
+	case t.isSameIncarnation(name, answer), before.Emptied:
+	case was.Addr != "" && summary.Addr != was.Addr:
 		found = killed
 	case noLess && t.HasRefused(name): // it had nothing but its files
 		found = clean
-	case noLess && is.Branches != 0 && is.Branches == was.Branches && !t.hasOlderFiles(name, answer):
-		if found = clean; loaded.Written == was.Started && was.Branched == 0 && !t.neverAdmitted(name) {
+	case noLess && summary.Branches != 0 && summary.Branches == was.Branches && !t.hasOlderFiles(name, answer):
+		if found = clean; loaded.Written == was.Started && was.Branched == 0 && !t.wasNeverAdmitted(name) {
 			found = unchanged
 		}
-	case noLess && answer.Load == "" && t.neverAdmitted(name):
+	case noLess && answer.Load == "" && t.wasNeverAdmitted(name):
 		found = stillRefusing
-	case noLess && is.Branches == 0 && was.Branches == 0 && before.ID != "":
+	case noLess && summary.Branches == 0 && was.Branches == 0 && before.ID != "":
 		found = unproved
 	default:
 		found = killed
 	}
 	if found != none {
-		is.Branched, t.node(name).stoppedCleanly = 0, found == clean || found == unchanged
+		summary.Branched, t.node(name).stoppedCleanly = 0, found == clean || found == unchanged
 	}
 	if found != none && !answer.Admits {
-		is.Started = loaded.Written
+		summary.Started = loaded.Written
 	}
-	now := load{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
+	now := incarnation{ID: answer.Load, Admitted: answer.Admits || found == none && before.Admitted}
 	if !answer.Admits {
 		now.Refused = before.Refused
 	}
-	_, known := t.loads[name]
-	t.loads[name], t.dirty = now, t.dirty || !known || now != before
-	t.setTrace(name, is)
+	_, known := t.incarnations[name]
+	t.incarnations[name], t.dirty = now, t.dirty || !known || now != before
+	t.setTrace(name, summary)
 	return found
 }
 
-// mayBeCrash reports whether a load that may have served clients has ended without proof of a clean stop.
+// mayBeCrash reports whether an incarnation that may have served clients has ended without proof of a clean stop.
 func (r restart) mayBeCrash() bool { return r == killed || r == unproved }
 
 // setTrace has a trace stored if the next manager would misjudge a restart by the previous one.
-func (t *Tracker) setTrace(name string, now trace) {
+func (t *Tracker) setTrace(name string, now branchSummary) {
 	was := t.traces[name]
 	firstWrite := was.Written == was.Started && now.Written != now.Started
 	shrunk := now.Seqnos < was.Seqnos || now.OnDisk < was.OnDisk
@@ -179,11 +179,11 @@ func (t *Tracker) setTrace(name string, now trace) {
 	t.traces[name] = now
 }
 
-// refreshTraces follows the admitted loads between the janitor's runs. Otherwise a clean stop during
+// refreshTraces follows the admitted incarnations between the janitor's runs. Otherwise a clean stop during
 // or just after a rebalance would look like a crash.
 func (t *Tracker) refreshTraces(p *poll) {
 	for name, answer := range p.Answers {
-		if answer.Admits && answer.Load != "" && answer.Load == t.loads[name].ID && !p.At.Before(t.latest(name).at) {
+		if answer.Admits && answer.Load != "" && answer.Load == t.incarnations[name].ID && !p.At.Before(t.latest(name).at) {
 			t.setTrace(name, t.traces[name].next(answer))
 		}
 	}
@@ -191,12 +191,14 @@ func (t *Tracker) refreshTraces(p *poll) {
 
 // Admitting must be called before a node is ordered to admit clients.
 func (t *Tracker) Admitting(name string) {
-	was := t.loads[name]
-	t.loads[name], t.dirty = load{ID: was.ID, Admitted: true, Refused: was.Refused}, t.dirty || !was.Admitted
+	was := t.incarnations[name]
+	t.incarnations[name], t.dirty = incarnation{ID: was.ID, Admitted: true, Refused: was.Refused}, t.dirty || !was.Admitted
 }
 
 // Emptied records that a flush has emptied the copies of a node that refuses clients.
-func (t *Tracker) Emptied(name string) { t.loads[name], t.dirty = load{Emptied: true}, true }
+func (t *Tracker) Emptied(name string) {
+	t.incarnations[name], t.dirty = incarnation{Emptied: true}, true
+}
 
 // successorForgot reports whether a vbucket's [SoleSuccessor] may have acknowledged writes and forgotten them. No copy in the chain has those.
 func (p *poll) successorForgot(c member) bool {
@@ -205,15 +207,15 @@ func (p *poll) successorForgot(c member) bool {
 
 // hasOlderFiles reports whether a node has less than was on its disk before.
 func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
-	is, was, n := traceOf(answer), t.traces[name], t.node(name)
+	summary, was, n := traceOf(answer), t.traces[name], t.node(name)
 	answer = asLoaded(answer)
-	if t.neverAdmitted(name) { // the janitor may have demoted its actives since
-		return is.Seqnos < was.OnDisk
+	if t.wasNeverAdmitted(name) { // the janitor may have demoted its actives since
+		return summary.Seqnos < was.OnDisk
 	} else if !n.lastAdmitting.Admits {
-		return is.Written < was.Saved || is.Seqnos < was.OnDisk
+		return summary.Written < was.Saved || summary.Seqnos < was.OnDisk
 	}
-	for vb, is := range answer.Copies {
-		if is.HighSeqno < n.lastAdmitting.Copies[vb].Persisted {
+	for vb, vbCopy := range answer.Copies {
+		if vbCopy.HighSeqno < n.lastAdmitting.Copies[vb].Persisted {
 			return true
 		}
 	}
@@ -225,15 +227,15 @@ func (t *Tracker) hasOlderFiles(name string, answer workercmd.Copies) bool {
 func (t *Tracker) Suspects(answers map[string]workercmd.Copies) (aged []string, branches map[string]Branch) {
 	branches = map[string]Branch{}
 	for name, answer := range answers {
-		if !t.tracking || answer.Admits || t.sameLoad(name, answer) {
+		if !t.tracking || answer.Admits || t.isSameIncarnation(name, answer) {
 			continue
 		}
 		n, sample := t.node(name), t.traces[name].Sample
-		if t.hasOlderFiles(name, answer) || !t.neverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0 {
+		if t.hasOlderFiles(name, answer) || !t.wasNeverAdmitted(name) && !n.lastAdmitting.Admits && len(answer.Copies) > 0 {
 			aged = append(aged, name)
 		}
-		// A load that has refused admission couldn't write its branch to disk.
-		if is, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != is.UUID && !t.HasRefused(name) {
+		// An incarnation that has refused admission couldn't write its branch to disk.
+		if vbCopy, has := answer.Copies[sample.VB]; has && sample.UUID != 0 && sample.UUID != vbCopy.UUID && !t.HasRefused(name) {
 			branches[name] = sample
 		}
 	}
@@ -283,13 +285,13 @@ type disk struct {
 
 // noteUnsaved adds a copy that is in sync to disks, if it would lose something in a crash.
 func (t *Tracker) noteUnsaved(p *poll, c member, disks disks) {
-	is := p.copy(c.VB, c.Node)
-	saved, wanted := min(is.Complete, is.Persisted), is.HighSeqno // the disk may be inside a snapshot, so a loss may be dated one snapshot late
-	if p.fed(c) {
+	vbCopy := p.copy(c.VB, c.Node)
+	saved, wanted := min(vbCopy.Complete, vbCopy.Persisted), vbCopy.HighSeqno // the disk may be inside a snapshot, so a loss may be dated one snapshot late
+	if p.isStreaming(c) {
 		wanted = p.copy(c.VB, c.active).HighSeqno
 	}
 	orphaned := c.Node != c.active && !p.serves(c.VB, c.active) // it may never have got its active's last changes
-	if !p.answered(c.Node) || saved >= wanted && !orphaned {
+	if !p.hasAnswered(c.Node) || saved >= wanted && !orphaned {
 		return
 	}
 	if disks[c.Node] == nil {

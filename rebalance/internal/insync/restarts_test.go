@@ -19,16 +19,16 @@ type answers = map[string]workercmd.Copies
 var twoNodes = vbmap.Map{{"A", "B"}, {"B", "A"}}
 
 // serving returns the answer of a healthy node of twoNodes.
-func serving(active uint16, load string) workercmd.Copies {
-	return workercmd.Copies{Admits: true, Load: load, Streams: map[uint16]string{1 - active: twoNodes[1-active].Active()}, Copies: map[uint16]workercmd.Copy{
+func serving(active uint16, incarnationID string) workercmd.Copies {
+	return workercmd.Copies{Admits: true, Load: incarnationID, Streams: map[uint16]string{1 - active: twoNodes[1-active].Active()}, Copies: map[uint16]workercmd.Copy{
 		active:     {State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
 		1 - active: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1},
 	}}
 }
 
 // loadedAgain returns the answer of that node after a restart. In a crash its active gets another UUID.
-func loadedAgain(active uint16, load string, uuid, seqno uint64) workercmd.Copies {
-	answer := serving(active, load)
+func loadedAgain(active uint16, incarnationID string, uuid, seqno uint64) workercmd.Copies {
+	answer := serving(active, incarnationID)
 	answer.Admits, answer.Streams = false, nil
 	answer.Copies[active] = workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: seqno, Complete: seqno, Persisted: seqno, UUID: uuid}
 	return answer
@@ -105,7 +105,7 @@ func TestTheNextManagerKnowsIncarnationsAndUnadmittedCopies(t *testing.T) {
 	for _, record := range [][]byte{stored, kept} {
 		next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
 		require.NoError(t, err)
-		require.Equal(t, map[string]load{"A": {ID: "2"}, "B": {ID: "1", Admitted: true}}, next.loads)
+		require.Equal(t, map[string]incarnation{"A": {ID: "2"}, "B": {ID: "1", Admitted: true}}, next.incarnations)
 		require.Equal(t, map[Key]uint64{{0, "A"}: 90}, next.unadmitted, "a replica takes no changes from clients")
 	}
 }
@@ -114,12 +114,12 @@ func TestARefusalShowsBeforeTheNextPoll(t *testing.T) {
 	healthy, up := answers{"A": serving(0, "1"), "B": serving(1, "1")}, func(string) bool { return true }
 	tracker := observeAll(New(), healthy)
 	tracker.Refused("A", time.Unix(1, 0))
-	is := tracker.Safety(time.Unix(1, 0), twoNodes, up)
-	require.Equal(t, []int{1, 1}, []int{is.Dead, is.OutOfSync})
+	safety := tracker.Safety(time.Unix(1, 0), twoNodes, up)
+	require.Equal(t, []int{1, 1}, []int{safety.Dead, safety.OutOfSync})
 
 	tracker.Observe(Poll{At: time.Unix(2, 0), Map: twoNodes, Answers: healthy})
-	is = tracker.Safety(time.Unix(2, 0), twoNodes, up)
-	require.Zero(t, is.Dead+is.OutOfSync)
+	safety = tracker.Safety(time.Unix(2, 0), twoNodes, up)
+	require.Zero(t, safety.Dead+safety.OutOfSync)
 }
 
 // No janitor runs during a rebalance, so only the watch sees that A has got a second active.
@@ -129,5 +129,5 @@ func TestACleanStopIsRecognisedAfterAMove(t *testing.T) {
 	chains := vbmap.Map{{"A", "B"}, {"A", "B"}}
 	tracker.Watch(Poll{At: time.Unix(2, 0), Map: chains, Answers: answers{"A": moved}}, []string{"A"}, chains, false)
 	moved.Admits, moved.Load = false, "2"
-	require.Equal(t, clean, tracker.restarted("A", moved))
+	require.Equal(t, clean, tracker.detectRestart("A", moved))
 }

@@ -32,12 +32,12 @@ func (t *Tracker) timeIndependent(p *poll) bool {
 	return !t.Unsettled() && len(t.proofs) == 0
 }
 
-// steady reports whether judging a poll would again find nothing to do. last is the result of [Tracker.keepIf].
-func (t *Tracker) steady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
+// isSteady reports whether judging a poll would again find nothing to do. last is the result of [Tracker.keepIf].
+func (t *Tracker) isSteady(p *poll, last *Poll) bool { return p.Repeats(last) && t.timeIndependent(p) }
 
-// keepIf returns the poll for [Tracker.steady] if its evaluation found nothing to do, and otherwise nil.
+// keepIf returns the poll for [Tracker.isSteady] if its evaluation found nothing to do, and otherwise nil.
 func (t *Tracker) keepIf(uneventful bool, p *poll) *Poll {
-	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.answered) {
+	if uneventful && t.timeIndependent(p) && all(p.Map.Nodes(), p.hasAnswered) {
 		return p.Keep()
 	}
 	return nil

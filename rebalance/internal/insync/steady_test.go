@@ -16,32 +16,32 @@ import (
 	"github.com/shearpin/shearpin/test/seeds"
 )
 
-// wavering is a bucket of one vbucket that is mostly idle. Its answers share their maps until something changes.
-type wavering struct {
-	dice    *rand.Rand
+// mostlyIdleBucket is a bucket of one vbucket that is mostly idle. Its answers share their maps until something changes.
+type mostlyIdleBucket struct {
+	rng     *rand.Rand
 	chain   vbmap.Chain
 	answers map[string]workercmd.Copies
 }
 
-func (w *wavering) mend() {
-	w.chain = vbmap.Chain{"A", "B"}
-	is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9, HighPrepared: 5, Completed: 5, UUID: 1, Topology: [][]string{w.chain}}
-	w.answers = map[string]workercmd.Copies{"A": {Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}}
-	is.State, is.Topology = mcbp.VBucketReplica, nil
-	w.answers["B"] = workercmd.Copies{
-		Admits: true, Copies: map[uint16]workercmd.Copy{0: is}, Streams: map[uint16]string{0: "A"}, Heard: map[string]time.Duration{"A": time.Minute},
+func (b *mostlyIdleBucket) heal() {
+	b.chain = vbmap.Chain{"A", "B"}
+	vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9, HighPrepared: 5, Completed: 5, UUID: 1, Topology: [][]string{b.chain}}
+	b.answers = map[string]workercmd.Copies{"A": {Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}}}
+	vbCopy.State, vbCopy.Topology = mcbp.VBucketReplica, nil
+	b.answers["B"] = workercmd.Copies{
+		Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Streams: map[uint16]string{0: "A"}, Heard: map[string]time.Duration{"A": time.Minute},
 	}
 }
 
 // disturb changes one thing about one node.
-func (w *wavering) disturb() {
-	name := []string{"A", "B"}[w.dice.IntN(2)]
-	answer, answers := w.answers[name]
+func (b *mostlyIdleBucket) disturb() {
+	name := []string{"A", "B"}[b.rng.IntN(2)]
+	answer, answers := b.answers[name]
 	edit := func(change func(*workercmd.Copy)) func() {
 		return func() {
-			is := answer.Copies[0]
-			change(&is)
-			answer.Copies = map[uint16]workercmd.Copy{0: is}
+			vbCopy := answer.Copies[0]
+			change(&vbCopy)
+			answer.Copies = map[uint16]workercmd.Copy{0: vbCopy}
 		}
 	}
 	changes := []func(){
@@ -56,19 +56,19 @@ func (w *wavering) disturb() {
 		func() { answer.Admits = false },
 		func() { answer.Streams = nil },
 		func() { answer.Silent = map[string]time.Duration{"A": 9 * time.Second} },
-		func() { w.chain = vbmap.Chain{"B", "A"} },
-		func() { w.chain = vbmap.Chain{"A", "C"} },
+		func() { b.chain = vbmap.Chain{"B", "A"} },
+		func() { b.chain = vbmap.Chain{"A", "C"} },
 		func() { answers = false },
 	}
-	changes[w.dice.IntN(len(changes))]()
-	if w.answers[name] = answer; !answers {
-		delete(w.answers, name)
+	changes[b.rng.IntN(len(changes))]()
+	if b.answers[name] = answer; !answers {
+		delete(b.answers, name)
 	}
 }
 
-// unshared returns equal answers with maps of their own, which a tracker always judges in full.
-func (w *wavering) unshared() map[string]workercmd.Copies {
-	answers := maps.Clone(w.answers)
+// cloneAnswers returns equal answers with maps of their own, which a tracker always judges in full.
+func (b *mostlyIdleBucket) cloneAnswers() map[string]workercmd.Copies {
+	answers := maps.Clone(b.answers)
 	for node, answer := range answers {
 		answer.Copies = maps.Clone(answer.Copies)
 		answers[node] = answer
@@ -78,24 +78,24 @@ func (w *wavering) unshared() map[string]workercmd.Copies {
 
 // The explorations of package repair give the tracker new maps in each poll. This test carries their results over to idle buckets.
 func TestSkippingASteadyPollChangesNothing(t *testing.T) {
-	w, skipped := &wavering{dice: seeds.Rand()}, map[bool]int{}
+	b, skipped := &mostlyIdleBucket{rng: seeds.Rand()}, map[bool]int{}
 	for range long.Choose(100, 1000) {
 		skipping, judging, now := New(), New(), time.Unix(1e9, 0)
 		for _, name := range []string{"A", "B", "C"} { // otherwise merely asking about a node would make a difference
 			skipping.nodes[name], judging.nodes[name] = &node{}, &node{}
 		}
-		w.mend()
+		b.heal()
 		for step := range 100 {
-			now = now.Add([]time.Duration{100 * time.Millisecond, time.Second, WatchInterval, WatchInterval}[w.dice.IntN(4)])
-			event, watches := w.dice.IntN(40), w.dice.IntN(3) > 0
+			now = now.Add([]time.Duration{100 * time.Millisecond, time.Second, WatchInterval, WatchInterval}[b.rng.IntN(4)])
+			event, watches := b.rng.IntN(40), b.rng.IntN(3) > 0
 			switch {
 			case event < 2, step == 0 && event%2 == 0:
-				w.disturb()
+				b.disturb()
 			case event == 2:
-				w.mend()
+				b.heal()
 			}
-			in := Poll{At: now, Map: vbmap.Map{w.chain}, Answers: maps.Clone(w.answers)}
-			if last := map[bool]*Poll{true: skipping.watched.uneventful, false: skipping.observed}[watches]; skipping.steady(&poll{Poll: in}, last) {
+			in := Poll{At: now, Map: vbmap.Map{b.chain}, Answers: maps.Clone(b.answers)}
+			if last := map[bool]*Poll{true: skipping.watched.uneventful, false: skipping.observed}[watches]; skipping.isSteady(&poll{Poll: in}, last) {
 				skipped[watches]++
 			}
 			for _, tracker := range []*Tracker{skipping, judging} {
@@ -103,7 +103,7 @@ func TestSkippingASteadyPollChangesNothing(t *testing.T) {
 				case 3:
 					tracker.MayRollBack(Key{0, "B"})
 				case 4:
-					tracker.Moved(0, w.chain)
+					tracker.Moved(0, b.chain)
 				case 5:
 					tracker.Excluding(Key{0, "B"}, now)
 				case 6:
@@ -114,7 +114,7 @@ func TestSkippingASteadyPollChangesNothing(t *testing.T) {
 				} else {
 					tracker.Observe(in)
 				}
-				in.Answers = w.unshared()
+				in.Answers = b.cloneAnswers()
 			}
 			require.Nil(t, judging.observed)
 			got := skipping.Clone()

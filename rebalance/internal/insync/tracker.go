@@ -42,9 +42,9 @@ type facts struct {
 	// losses may be missing from all copies. The oldest comes first.
 	losses []cluster.PossibleLoss
 
-	// loads has each node's load as of the last poll, and traces a summary of its copies.
-	loads  map[string]load
-	traces map[string]trace
+	// incarnations has each node's incarnation as of the last poll, and traces a summary of its copies.
+	incarnations map[string]incarnation
+	traces       map[string]branchSummary
 	// savedUntil is the time up to which each node's copies have every acknowledged change on disk.
 	savedUntil map[string]time.Time
 	// silent has the nodes that neither answered the last poll nor were heard by others.
@@ -73,11 +73,11 @@ type evidence struct {
 type node struct {
 	// lastAdmitting is the node's last answer while it admitted clients.
 	lastAdmitting workercmd.Copies
-	// stoppedCleanly means that its load began after a clean stop.
+	// stoppedCleanly means that its incarnation began after a clean stop.
 	stoppedCleanly bool
 	// refused is the last time at which it was found to refuse clients, outside of a poll.
 	refused time.Time
-	// unanswered is when it stopped answering, and serving the last time at which it is known to have let clients in. Either may be zero.
+	// unanswered is when it stopped answering, and serving the last time at which it is known to have admitted clients. Either may be zero.
 	unanswered, serving time.Time
 	// goneAtHandover means that the previous manager saw it go down.
 	goneAtHandover bool
@@ -95,7 +95,7 @@ func New() *Tracker {
 	return &Tracker{
 		facts: facts{
 			gaps: map[Key]Gap{}, unadmitted: map[Key]uint64{}, departed: map[uint16][]string{}, inherited: map[uint16]inheritance{},
-			loads: map[string]load{}, traces: map[string]trace{}, savedUntil: map[string]time.Time{}, silent: map[string]bool{},
+			incarnations: map[string]incarnation{}, traces: map[string]branchSummary{}, savedUntil: map[string]time.Time{}, silent: map[string]bool{},
 		},
 		evidence: evidence{nodes: map[string]*node{}, heard: map[link]time.Time{}, goals: map[Key]uint64{}, proofs: map[uint16]proof{}},
 	}
@@ -105,7 +105,7 @@ func New() *Tracker {
 func (t *Tracker) Clone() *Tracker {
 	c := *t
 	c.gaps, c.departed, c.inherited, c.losses = maps.Clone(t.gaps), maps.Clone(t.departed), maps.Clone(t.inherited), cloneLosses(t.losses)
-	c.loads, c.traces, c.savedUntil, c.silent = maps.Clone(t.loads), maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
+	c.incarnations, c.traces, c.savedUntil, c.silent = maps.Clone(t.incarnations), maps.Clone(t.traces), maps.Clone(t.savedUntil), maps.Clone(t.silent)
 	c.unadmitted = maps.Clone(t.unadmitted)
 	c.nodes, c.heard, c.goals, c.proofs = maps.Clone(t.nodes), maps.Clone(t.heard), maps.Clone(t.goals), maps.Clone(t.proofs)
 	for name, n := range t.nodes {

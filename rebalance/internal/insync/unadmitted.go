@@ -12,9 +12,9 @@ import (
 // compared the copy with the others. Until then the copy is called unadmitted, even if it has been made dead and its node admits clients.
 
 // Unadmitted returns the seqno that an unadmitted copy had in its file.
-func (t *Tracker) Unadmitted(key Key) (loaded uint64, is bool) {
-	loaded, is = t.unadmitted[key]
-	return loaded, is
+func (t *Tracker) Unadmitted(key Key) (loaded uint64, ok bool) {
+	loaded, ok = t.unadmitted[key]
+	return loaded, ok
 }
 
 // Compared must be called before a copy is chosen as the active, or gets a stream.
@@ -24,12 +24,12 @@ func (t *Tracker) Compared(key Key) {
 	delete(t.unadmitted, key)
 }
 
-// noteUnadmitted records the actives of a node whose load is new, and has provably never admitted clients.
+// noteUnadmitted records the actives of a node whose incarnation is new, and has provably never admitted clients.
 func (t *Tracker) noteUnadmitted(p *poll, name string) {
-	for vb, is := range asLoaded(p.Answers[name]).Copies {
+	for vb, vbCopy := range asLoaded(p.Answers[name]).Copies {
 		earlier, again := t.unadmitted[Key{vb, name}]
-		if is.State == mcbp.VBucketActive && int(vb) < len(p.Map) && (!again || is.HighSeqno < earlier) {
-			t.unadmitted[Key{vb, name}] = is.HighSeqno
+		if vbCopy.State == mcbp.VBucketActive && int(vb) < len(p.Map) && (!again || vbCopy.HighSeqno < earlier) {
+			t.unadmitted[Key{vb, name}] = vbCopy.HighSeqno
 		}
 	}
 }
@@ -39,7 +39,7 @@ func (t *Tracker) noteUnadmitted(p *poll, name string) {
 func (t *Tracker) pruneUnadmitted(p *poll) {
 	for key := range t.unadmitted {
 		chain := p.Map[key.VB]
-		gone := !chain.Contains(key.Node) || p.answered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing
+		gone := !chain.Contains(key.Node) || p.hasAnswered(key.Node) && p.copy(key.VB, key.Node).State == mcbp.VBucketMissing
 		streams := func(other string) bool { // a newer agent may only have yet to notice that its stream is gone
 			return p.follows(key.VB, key.Node, other) || p.follows(key.VB, other, key.Node) && p.Answers[other].Load == ""
 		}
@@ -49,10 +49,10 @@ func (t *Tracker) pruneUnadmitted(p *poll) {
 	}
 }
 
-// overtaken reports whether another copy has more of an unadmitted copy's branch than that had in its file, which must then be an older one.
-func (t *Tracker) overtaken(p *poll, key Key, chain vbmap.Chain) bool {
-	loaded, is := t.unadmitted[key]
-	return is && slices.ContainsFunc(chain, func(other string) bool {
+// isOvertaken reports whether another copy has more of an unadmitted copy's branch than that had in its file, which must then be an older one.
+func (t *Tracker) isOvertaken(p *poll, key Key, chain vbmap.Chain) bool {
+	loaded, ok := t.unadmitted[key]
+	return ok && slices.ContainsFunc(chain, func(other string) bool {
 		return other != key.Node && p.copy(key.VB, other).UUID == p.copy(key.VB, key.Node).UUID && p.copy(key.VB, other).HighSeqno > loaded
 	})
 }

@@ -17,12 +17,12 @@ import (
 
 // NeedsBranch reports whether a node's actives still have the branches of its last clean stop.
 func (t *Tracker) NeedsBranch(name string) bool {
-	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.neverAdmitted(name) && !t.HasRefused(name)
+	return t.node(name).stoppedCleanly && t.traces[name].Branched == 0 && t.wasNeverAdmitted(name) && !t.HasRefused(name)
 }
 
 // NoteBranch records a node's answer after a new branch, which would otherwise look like a crash.
 func (t *Tracker) NoteBranch(name string, answer workercmd.Copies) {
-	if t.sameLoad(name, answer) {
+	if t.isSameIncarnation(name, answer) {
 		t.setTrace(name, t.traces[name].next(answer))
 	}
 }
@@ -38,7 +38,7 @@ const (
 
 // judgeRestart returns the verdict on a copy whose node has answered.
 func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
-	if t.isDamaged(p, key, chain) || t.overtaken(p, key, chain) {
+	if t.isDamaged(p, key, chain) || t.isOvertaken(p, key, chain) {
 		return damaged
 	}
 	if p.restarts[key.Node] != unchanged && !p.before[key].Undecided || len(chain) == 1 {
@@ -53,7 +53,7 @@ func (t *Tracker) judgeRestart(p *poll, key Key, chain vbmap.Chain) verdict {
 		switch gap := p.before[other]; {
 		case gap.Forgot && !gap.Undecided:
 			return damaged
-		case !p.answered(name):
+		case !p.hasAnswered(name):
 			result = undecided
 		case t.isDamaged(p, other, chain), p.copy(key.VB, name).HighSeqno > p.copy(key.VB, key.Node).HighSeqno:
 			return damaged

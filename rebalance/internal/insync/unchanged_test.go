@@ -44,7 +44,7 @@ func TestAnUnchangedCopyIsJudgedWhenItsPeerAnswers(t *testing.T) {
 		if c.meanwhile != nil {
 			c.meanwhile(tracker)
 		}
-		observeAll(tracker, answers{"A": loadedAgain(0, tracker.loads["A"].ID, 1, 100), "B": c.peer})
+		observeAll(tracker, answers{"A": loadedAgain(0, tracker.incarnations["A"].ID, 1, 100), "B": c.peer})
 		require.Equal(t, c.inSync, tracker.inSync(Key{0, "A"}), name)
 	}
 }
@@ -65,9 +65,9 @@ func TestTheNextManagerKnowsUndecidedGapsAndRefusedIncarnations(t *testing.T) {
 
 		observeAll(next, answers{"A": loadedAgain(0, "4", 2, 100)})
 		require.False(t, next.HasRefused("A"), "the next load may be admitted")
-		require.Equal(t, map[string]string{"A": "3"}, next.RefusedLoads(), "but the node's outage goes on")
+		require.Equal(t, map[string]string{"A": "3"}, next.RefusedIncarnations(), "but the node's outage goes on")
 		next.Admitted("A", time.Unix(9, 0))
-		require.Empty(t, next.RefusedLoads())
+		require.Empty(t, next.RefusedIncarnations())
 	}
 }
 
@@ -85,7 +85,7 @@ func TestANewBranchDistinguishesAnIdleNodeFromOlderFiles(t *testing.T) {
 		for branch, expected := range map[uint64]restart{7: clean, 1: killed} {
 			next, err := Load(store.BucketDoc{UUID: "u", Map: twoNodes}, record)
 			require.NoError(t, err)
-			require.Equal(t, expected, next.restarted("A", loadedAgain(0, "3", branch, 100)))
+			require.Equal(t, expected, next.detectRestart("A", loadedAgain(0, "3", branch, 100)))
 		}
 	}
 }

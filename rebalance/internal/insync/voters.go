@@ -50,15 +50,15 @@ func (t *Tracker) voters(vb uint16, chain vbmap.Chain) (count int, departed []st
 	}
 	departed = lists.Exclude(t.departed[vb], chain...)
 	count += len(departed)
-	if vacated := t.vacated(vb, chain); vacated > 0 && slices.Contains(t.departed[vb], unknownVoters) {
+	if vacated := t.vacatedSlots(vb, chain); vacated > 0 && slices.Contains(t.departed[vb], unknownVoters) {
 		count, departed = count+vacated, append(departed, unknownVoters)
 	}
 	return count, departed
 }
 
-// vacated counts the slots of a chain that the topology may still give to another copy. These are the empty ones, and those of new replicas that
+// vacatedSlots counts the slots of a chain that the topology may still give to another copy. These are the empty ones, and those of new replicas that
 // haven't caught up: every release sets the topology before it opens their streams.
-func (t *Tracker) vacated(vb uint16, chain vbmap.Chain) int {
+func (t *Tracker) vacatedSlots(vb uint16, chain vbmap.Chain) int {
 	return len(lists.Keep(chain[min(1, len(chain)):], func(node string) bool { return node == vbmap.Undefined || t.gaps[Key{vb, node}].Forgot }))
 }
 
@@ -71,7 +71,7 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 	t.epoch = doc.Epoch
 	t.reinstateAll()
 	for vb, chain := range doc.Map {
-		if t.vacated(uint16(vb), chain) > 0 {
+		if t.vacatedSlots(uint16(vb), chain) > 0 {
 			t.departed[uint16(vb)] = lists.Union(t.departed[uint16(vb)], []string{unknownVoters})
 		}
 	}
@@ -82,7 +82,7 @@ func (t *Tracker) CheckEpoch(doc store.BucketDoc) {
 func (t *Tracker) BeforeClaim(epoch uint64, chains vbmap.Map) {
 	t.epoch = max(t.epoch, epoch)
 	for vb, chain := range chains {
-		t.dirty = t.dirty || t.vacated(uint16(vb), chain) > 0
+		t.dirty = t.dirty || t.vacatedSlots(uint16(vb), chain) > 0
 	}
 	for _, gap := range t.gaps {
 		t.dirty = t.dirty || gap.Excluded || gap.Undecided
@@ -163,33 +163,33 @@ type proof struct {
 
 // prove advances the proof for a vbucket by one poll.
 func (t *Tracker) prove(p *poll, vb uint16, chain vbmap.Chain) {
-	is, active := t.proofs[vb], p.copy(vb, chain.Active())
-	if is.excludes == "" && len(t.departed[vb]) == 0 || p.At.Before(is.sent) {
+	proof, active := t.proofs[vb], p.copy(vb, chain.Active())
+	if proof.excludes == "" && len(t.departed[vb]) == 0 || p.At.Before(proof.sent) {
 		return
 	}
 	delete(t.proofs, vb)
-	if _, behind := t.gaps[Key{vb, is.excludes}]; !behind || Names(active.Topology, is.excludes) {
-		is.excludes = "" // the replica has come back
+	if _, behind := t.gaps[Key{vb, proof.excludes}]; !behind || Names(active.Topology, proof.excludes) {
+		proof.excludes = "" // the replica has come back
 	}
-	if is.excludes == "" && len(t.departed[vb]) == 0 {
+	if proof.excludes == "" && len(t.departed[vb]) == 0 {
 		return
 	}
 	outsiders := lists.Exclude(slices.Concat(active.Topology...), chain...)
 	if !p.serves(vb, chain.Active()) || !t.inSync(Key{vb, chain.Active()}) || len(outsiders) > 0 {
 		return
 	}
-	if is.active != chain.Active() {
-		is.active, is.seqno = chain.Active(), active.HighSeqno
+	if proof.active != chain.Active() {
+		proof.active, proof.seqno = chain.Active(), active.HighSeqno
 	}
 	reached := func(node string) bool {
-		return node == is.excludes || t.gaps[Key{vb, node}].Excluded || p.follows(vb, node, is.active) && p.copy(vb, node).Complete >= is.seqno
+		return node == proof.excludes || t.gaps[Key{vb, node}].Excluded || p.follows(vb, node, proof.active) && p.copy(vb, node).Complete >= proof.seqno
 	}
 	if !all(chain.Replicas(), reached) {
-		t.proofs[vb] = is
+		t.proofs[vb] = proof
 		return
 	}
-	if is.excludes != "" {
-		t.exclude(Key{vb, is.excludes})
+	if proof.excludes != "" {
+		t.exclude(Key{vb, proof.excludes})
 	}
 	t.dirty = t.dirty || len(t.departed[vb]) > 0
 	delete(t.departed, vb)
@@ -203,9 +203,9 @@ func (t *Tracker) exclude(key Key) {
 
 // Proving reports whether another poll is likely to complete a proof, because only replicas that are streaming have yet to catch up.
 func (t *Tracker) Proving(chains vbmap.Map, answers map[string]workercmd.Copies) bool {
-	for vb, is := range t.proofs {
-		if is.active != "" && all(chains[vb].Replicas(), func(node string) bool {
-			return node == is.excludes || t.gaps[Key{vb, node}].Excluded || answers[node].Streams[vb] == is.active
+	for vb, proof := range t.proofs {
+		if proof.active != "" && all(chains[vb].Replicas(), func(node string) bool {
+			return node == proof.excludes || t.gaps[Key{vb, node}].Excluded || answers[node].Streams[vb] == proof.active
 		}) {
 			return true
 		}
@@ -243,7 +243,7 @@ func (t *Tracker) Excluding(replica Key, now time.Time) {
 // staysExcluded reports whether a replica is still out of the topology. One that streams from its active again is about to be reinstated.
 func (p *poll) staysExcluded(c member) bool {
 	active := p.copy(c.VB, c.active)
-	return !p.fed(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
+	return !p.isStreaming(c) && (active.State != mcbp.VBucketActive || !Names(active.Topology, c.Node))
 }
 
 // Dismiss excludes silent replicas during the failover of the nodes in lost, whose topologies can no longer be changed. confirmed

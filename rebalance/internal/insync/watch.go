@@ -33,7 +33,7 @@ type watchedActive struct {
 	refusedAt time.Time
 	// prepared is the copy's prepared seqno when it was first seen active. Only a higher seqno is sure to belong to a durable write.
 	prepared uint64
-	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it all the same, if their confirmations are slow.
+	// stuck means that a durable write has waited for longer than [maxLag]. Replicas may have it anyway, if their confirmations are slow.
 	stuck bool
 	// unheard is a node whose link hangs, in the chain that a move has added to the topology. It is empty if there is none.
 	unheard string
@@ -44,7 +44,7 @@ type watchedActive struct {
 // answers only count as signs of life.
 func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 	p := &poll{Poll: in}
-	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.answered(node) })
+	t.watched.at, t.watched.missed = p.At, lists.Keep(asked, func(node string) bool { return !p.hasAnswered(node) })
 	t.noteSignsOfLife(p)
 	defer t.takeSnapshots(p)
 	if stale || !t.tracking && !p.hasDocuments() {
@@ -53,14 +53,14 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 		t.tracking, t.noted, t.dirty = true, p.At, true
 	}
 	sameMap := p.Map.Equal(latest)
-	if sameMap && t.steady(p, t.watched.uneventful) {
+	if sameMap && t.isSteady(p, t.watched.uneventful) {
 		return
 	}
 	t.refreshTraces(p)
 	streamless, actives, settled := map[Key]bool{}, make(map[Key]watchedActive, len(p.Map)), !t.Unsettled()
 	for i, chain := range p.Map {
 		active := Key{uint16(i), chain.Active()}
-		if !p.answered(active.Node) || !chain.Equal(latest[i]) {
+		if !p.hasAnswered(active.Node) || !chain.Equal(latest[i]) {
 			continue
 		}
 		actives[active] = t.watchActive(p, active)
@@ -69,11 +69,11 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 		}
 		for _, node := range chain.Replicas() {
 			c := member{Key{active.VB, node}, active.Node}
-			if !p.fed(c) {
+			if !p.isStreaming(c) {
 				streamless[c.Key] = true
 			}
 			// A stream may be missing for a moment: a move replaces it, or its active has died just after answering.
-			if p.fed(c) || t.watched.streamless[c.Key] {
+			if p.isStreaming(c) || t.watched.streamless[c.Key] {
 				t.watchReplica(p, c)
 			}
 		}
@@ -83,19 +83,19 @@ func (t *Tracker) Watch(in Poll, asked []string, latest vbmap.Map, stale bool) {
 }
 
 func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
-	is, was := p.copy(key.VB, key.Node), t.watched.actives[key]
+	vbCopy, was := p.copy(key.VB, key.Node), t.watched.actives[key]
 	if !p.Answers[key.Node].Admits {
 		return watchedActive{state: mcbp.VBucketMissing, refusedAt: p.At}
 	}
-	if is.State != mcbp.VBucketActive || was.state != mcbp.VBucketActive {
-		return watchedActive{state: is.State, prepared: is.HighPrepared}
+	if vbCopy.State != mcbp.VBucketActive || was.state != mcbp.VBucketActive {
+		return watchedActive{state: vbCopy.State, prepared: vbCopy.HighPrepared}
 	}
-	was.stuck = is.Completed > 0 && slices.ContainsFunc(t.node(key.Node).snapshots, func(s snapshot) bool {
-		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == is.UUID && s.copies[key.VB].HighPrepared > max(was.prepared, is.Completed)
+	was.stuck = vbCopy.Completed > 0 && slices.ContainsFunc(t.node(key.Node).snapshots, func(s snapshot) bool {
+		return p.At.Sub(s.at) > maxLag && s.copies[key.VB].UUID == vbCopy.UUID && s.copies[key.VB].HighPrepared > max(was.prepared, vbCopy.Completed)
 	})
 	was.unheard = ""
-	if len(is.Topology) > 1 {
-		for _, node := range is.Topology[1] {
+	if len(vbCopy.Topology) > 1 {
+		for _, node := range vbCopy.Topology[1] {
 			if node != key.Node && silence(p.Answers[node], key.Node) > maxLag {
 				was.unheard = node
 			}
@@ -107,16 +107,16 @@ func (t *Tracker) watchActive(p *poll, key Key) watchedActive {
 // watchReplica opens or closes the gap of a replica.
 func (t *Tracker) watchReplica(p *poll, c member) {
 	gap, behind := t.gaps[c.Key]
-	active, keepsUp := p.copy(c.VB, c.active), p.fed(c) && !t.lagging(p, c)
+	active, keepsUp := p.copy(c.VB, c.active), p.isStreaming(c) && !t.isLagging(p, c)
 	switch {
 	case !behind && keepsUp:
 		return
 	case !behind:
 		t.setGap(c.Key, Gap{Since: t.inSyncUntil(c.Node)})
 	case gap.Excluded && !Names(active.Topology, c.Node): // the janitor has to put it back into the topology first
-	case keepsUp && t.reached(p, c) && t.inSync(Key{c.VB, c.active}):
+	case keepsUp && t.hasCaughtUp(p, c) && t.inSync(Key{c.VB, c.active}):
 		t.closeGap(c.Key)
-		if is, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); is.Persisted < is.Complete { // a crash would reopen the gap
+		if vbCopy, until := p.copy(c.VB, c.Node), earlier(t.inSyncUntil(c.Node), gap.Since); vbCopy.Persisted < vbCopy.Complete { // a crash would reopen the gap
 			t.savedUntil[c.Node], t.node(c.Node).persisting = until, persistGoal{began: until}
 		}
 		return
@@ -144,8 +144,8 @@ func (t *Tracker) Served(key Key) bool {
 func (t *Tracker) Seqnos(vb uint16, chain vbmap.Chain) map[string]uint64 {
 	seqnos := map[string]uint64{}
 	for _, node := range chain.Members() {
-		if is, seen := t.node(node).lastAdmitting.Copies[vb]; seen {
-			seqnos[node] = is.HighSeqno
+		if vbCopy, seen := t.node(node).lastAdmitting.Copies[vb]; seen {
+			seqnos[node] = vbCopy.HighSeqno
 		}
 	}
 	return seqnos
@@ -188,7 +188,7 @@ const longLag = 20 * time.Second
 
 // Safety summarises the last polls. It ignores replicas that are down, and vbuckets whose active is down.
 func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) bool) Safety {
-	s := Safety{Losses: t.reported(now, chains), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
+	s := Safety{Losses: t.reportableLosses(now, chains), Unpolled: lists.Keep(lists.Keep(t.watched.missed, up), t.MissedPoll)}
 	unproved := func(node string) bool { return t.MissedPoll(node) || t.refuses(node) }
 	for i, chain := range chains {
 		vb, active := uint16(i), chain.Active()
@@ -200,7 +200,7 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 		absent := func(node string) bool { return !up(node) || gaps[node].Excluded || t.HasRefused(node) }
 		waiting := lists.Keep(replicas, func(node string) bool { return !absent(node) && t.awaitsDisk(member{Key{vb, node}, active}) })
 		switch {
-		case t.dead(Key{vb, active}):
+		case t.isActiveDown(Key{vb, active}):
 			s.Dead++
 		case !Durable(Topology(chain, absent)):
 			s.NotDurable++
@@ -225,16 +225,16 @@ func (t *Tracker) Safety(now time.Time, chains vbmap.Map, up func(node string) b
 			if len(gaps) == 0 && slow(node) || behind && !gap.Forgot && !gap.Excluded && now.Sub(gap.Since) >= longLag {
 				s.addLagging(vbmap.Stream{VB: i, Producer: active, Consumer: node})
 			}
-			if is, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet
-				s.Lag += high - min(high, is.HighSeqno)
+			if vbCopy, seen := t.latest(node).copies[vb]; seen { // a copy that a move has just built is not in the snapshot yet
+				s.Lag += high - min(high, vbCopy.HighSeqno)
 			}
 		}
 	}
 	return s
 }
 
-// dead reports whether the copy that should be active serves no clients.
-func (t *Tracker) dead(key Key) bool {
+// isActiveDown reports whether the copy that should be active serves no clients.
+func (t *Tracker) isActiveDown(key Key) bool {
 	latest, snapshots := t.latest(key.Node), t.node(key.Node).snapshots
 	watched, named := t.watched.actives[key] // named is false if the map is newer than the poll
 	switch state := latest.copies[key.VB].State; {
@@ -244,7 +244,7 @@ func (t *Tracker) dead(key Key) bool {
 		return latest.at.Before(watched.refusedAt)
 	case latest.copies == nil:
 		return false
-	case state == mcbp.VBucketDead: // it must have been seen twice, because a takeover may have been under way
+	case state == mcbp.VBucketDead: // it must have been seen twice, because a takeover may have been in progress
 		return len(snapshots) > 1 && snapshots[len(snapshots)-2].copies[key.VB].State == mcbp.VBucketDead
 	default:
 		return state != mcbp.VBucketActive && named && watched.state == state
@@ -255,10 +255,10 @@ func (t *Tracker) dead(key Key) bool {
 // nor persisted it. The replica then confirms no later write either. That is usual after a backfill, until the backfill is on disk.
 func (t *Tracker) awaitsDisk(c member) bool {
 	latest := t.latest(c.Node)
-	is := latest.copies[c.VB]
-	return is.Persisted < is.Complete && slices.ContainsFunc(t.node(c.active).snapshots, func(s snapshot) bool {
+	vbCopy := latest.copies[c.VB]
+	return vbCopy.Persisted < vbCopy.Complete && slices.ContainsFunc(t.node(c.active).snapshots, func(s snapshot) bool {
 		decided := s.copies[c.VB].Completed
-		return latest.at.Sub(s.at) >= snapshotSpacing && max(is.HighPrepared, is.Persisted) < decided && decided <= is.Complete
+		return latest.at.Sub(s.at) >= snapshotSpacing && max(vbCopy.HighPrepared, vbCopy.Persisted) < decided && decided <= vbCopy.Complete
 	})
 }
 

@@ -19,7 +19,7 @@
 //   - Nowhere: the first node of the chain becomes active, unless another copy has more data. If no node has any data, the vbucket is lost.
 //
 // If an active comes back with less data than its replicas, the copy with the most data becomes active. If the old active has also changed
-// before its admission, those changes are saved and its copy is built anew. Chains keep their length: a missing copy
+// before its admission, those changes are saved and its copy is built from scratch. Chains keep their length: a missing copy
 // leaves an empty slot, which the next rebalance fills.
 //
 // A vbucket is only repaired once every node of both its chains has answered, or all nodes if none of those has the active copy. Failed-over

@@ -37,17 +37,17 @@ type Parts struct {
 	// TotalSave means that the user has set Limits.Apply, which is then the timeout for a whole save of diverged changes.
 	TotalSave bool
 
-	Age     *nodes.StoreAge
-	Workers *nodes.Workers
-	Creator *nodes.Creator
-	Demoter *nodes.Demoter
-	Engines *nodes.Engines
-	Eraser  *erase.Eraser
-	Router  *nodes.Router
-	Retirer *nodes.Retirer
-	Guard   *nodes.Guard
-	Health  *health.Monitor
-	Needed  nodes.NeededNodes
+	Staleness *nodes.Staleness
+	Workers   *nodes.Workers
+	Creator   *nodes.Creator
+	Demoter   *nodes.Demoter
+	Engines   *nodes.Engines
+	Eraser    *erase.Eraser
+	Router    *nodes.Router
+	Retirer   *nodes.Retirer
+	Guard     *nodes.Guard
+	Health    *health.Monitor
+	Needed    nodes.NeededNodes
 
 	Publisher *publish.Publisher
 	Events    *actors.Bus[cluster.Event]
@@ -119,8 +119,8 @@ const (
 	ReasonOutdated = "outdated copies"
 )
 
-// routine reports whether runs for a reason may come every few seconds, so that they log less.
-func routine(reason string) bool { return reason == ReasonPeriodic || reason == ReasonOutdated }
+// isRoutine reports whether runs for a reason may come every few seconds, so that they log less.
+func isRoutine(reason string) bool { return reason == ReasonPeriodic || reason == ReasonOutdated }
 
 // Request asks for a run. The answer is its report.
 type Request struct {
@@ -155,138 +155,138 @@ type queuedRequest struct {
 
 type runEnded struct{ report cluster.JanitorReport }
 
-func (j *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	switch m := msg.(type) {
 	case Request:
-		j.queue = append(j.queue, queuedRequest{m, from})
-		j.skipWait()
-		j.next(c)
+		p.queue = append(p.queue, queuedRequest{m, from})
+		p.skipWait()
+		p.next(c)
 	case Interrupt:
-		j.interrupt(from)
+		p.interrupt(from)
 	default:
-		return j.Base.HandleCall(c, from, msg)
+		return p.Base.HandleCall(c, from, msg)
 	}
 	return nil
 }
 
-func (j *process) interrupt(from actors.From) {
-	for _, q := range j.queue {
+func (p *process) interrupt(from actors.From) {
+	for _, q := range p.queue {
 		q.from.Fail(errInterrupted)
 	}
-	j.queue = nil
-	if j.from == nil {
+	p.queue = nil
+	if p.from == nil {
 		from.Reply(nil)
 		return
 	}
-	j.interrupts = append(j.interrupts, from)
-	j.cancel()
-	j.skipWait()
+	p.interrupts = append(p.interrupts, from)
+	p.cancel()
+	p.skipWait()
 }
 
-func (j *process) HandleInfo(c *actors.Context, msg any) error {
-	if j.watching(c, msg) {
+func (p *process) HandleInfo(c *actors.Context, msg any) error {
+	if p.handlePollMessage(c, msg) {
 		return nil
 	}
 	m, ok := msg.(runEnded)
 	if !ok {
-		return j.Base.HandleInfo(c, msg)
+		return p.Base.HandleInfo(c, msg)
 	}
 	m.report.Ended = c.Clock().Now()
-	j.runs.Add(1)
-	if len(j.interrupts) == 0 { // an interrupted run has not seen everything
-		j.Ended(m.report)
+	p.runs.Add(1)
+	if len(p.interrupts) == 0 { // an interrupted run has not seen everything
+		p.Ended(m.report)
 	}
-	j.logEnd(c, m.report)
-	j.Events.Publish(cluster.JanitorEnded{Report: m.report})
-	j.from.Reply(m.report)
-	j.from = nil
-	for _, from := range j.interrupts {
+	p.logEnd(c, m.report)
+	p.Events.Publish(cluster.JanitorEnded{Report: m.report})
+	p.from.Reply(m.report)
+	p.from = nil
+	for _, from := range p.interrupts {
 		from.Reply(nil)
 	}
-	j.interrupts = nil
-	j.next(c)
+	p.interrupts = nil
+	p.next(c)
 	return nil
 }
 
 // logEnd logs the end of a run, as a warning if it could not repair everything.
-func (j *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
+func (p *process) logEnd(c *actors.Context, report cluster.JanitorReport) {
 	problem, fixes, level := report.Problem(), report.Fixes(), slog.LevelInfo
 	switch {
 	case problem != nil:
 		level = slog.LevelWarn
-	case fixes == 0 && routine(report.Reason):
+	case fixes == 0 && isRoutine(report.Reason):
 		level = slog.LevelDebug
 	}
-	j.log.Log(c.Ctx(), level, "janitor_done", "reason", report.Reason, "fixes", fixes, "err", problem)
+	p.log.Log(c.Ctx(), level, "janitor_done", "reason", report.Reason, "fixes", fixes, "err", problem)
 }
 
-func (j *process) next(c *actors.Context) {
-	if j.from != nil || len(j.queue) == 0 {
+func (p *process) next(c *actors.Context) {
+	if p.from != nil || len(p.queue) == 0 {
 		return
 	}
-	q := j.queue[0]
-	j.queue = j.queue[1:]
-	j.from = &q.from
+	q := p.queue[0]
+	p.queue = p.queue[1:]
+	p.from = &q.from
 	report := cluster.JanitorReport{Reason: q.call.Reason, Started: c.Clock().Now()}
 	level := slog.LevelInfo
-	if routine(q.call.Reason) {
+	if isRoutine(q.call.Reason) {
 		level = slog.LevelDebug
 	}
-	j.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
-	j.Events.Publish(cluster.JanitorStarted{Reason: q.call.Reason, At: report.Started})
+	p.log.Log(c.Ctx(), level, "janitor_started", "reason", q.call.Reason)
+	p.Events.Publish(cluster.JanitorStarted{Reason: q.call.Reason, At: report.Started})
 	waiting, skipWait := context.WithCancel(c.Ctx())
-	j.skipWait = skipWait
-	j.cancel = workercmd.Go(c, func(ctx context.Context) any {
+	p.skipWait = skipWait
+	p.cancel = workercmd.Go(c, func(ctx context.Context) any {
 		defer skipWait()
-		report.Buckets = j.run(ctx, waiting, q.call)
+		report.Buckets = p.run(ctx, waiting, q.call)
 		return runEnded{report}
 	})
 }
 
 // run does the work of one run. It stops waiting for silent failed-over nodes when waiting ends.
-func (j *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
-	j.Retirer.DismissAgents(ctx)
+func (p *process) run(ctx, waiting context.Context, request Request) (reports []cluster.JanitorBucketReport) {
+	p.Retirer.DismissAgents(ctx)
 	// An agent backs off before it tries a stopped engine again, which would delay each bucket's rebuild.
-	isStopped := func(node string) bool { return j.Health.Node(node).Problem == cluster.NodeRefused }
-	j.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(j.Members.FailedOver()), isStopped)...)
-	if docs, err := j.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
-		j.Workers.StopForeign(ctx, docs)
+	isStopped := func(node string) bool { return p.Health.Node(node).Problem == cluster.NodeRefused }
+	p.Engines.IdentifyAll(ctx, lists.Keep(settings.NamesOf(p.Members.FailedOver()), isStopped)...)
+	if docs, err := p.Buckets.List(ctx); err == nil { // the repair of the buckets reports the error
+		p.Workers.StopForeign(ctx, docs)
 	}
 	var demoting sync.WaitGroup // in parallel, because the repairs don't depend on it
 	defer demoting.Wait()
 	demoting.Go(func() {
-		j.Eraser.Try(ctx)
-		j.Demoter.DemoteFailedOver(ctx, false)
+		p.Eraser.Try(ctx)
+		p.Demoter.DemoteFailedOver(ctx, false)
 		// The request may still reach a silent node's agent, but a rebalance must not wait for the timeout in each bucket.
 		if request.Buckets == nil && waiting.Err() == nil {
-			j.Demoter.DemoteFailedOver(waiting, true)
+			p.Demoter.DemoteFailedOver(waiting, true)
 		}
 	})
-	buckets, work := request.Buckets, j.repair
+	buckets, work := request.Buckets, p.repair
 	switch {
 	case request.Reason == ReasonOutdated:
 		return nil
 	case request.Reason == ReasonResume:
-		buckets, work = nil, j.resume
+		buckets, work = nil, p.resume
 	case buckets == nil:
-		j.Standalone.takeAll(ctx)
+		p.Standalone.takeAll(ctx)
 	}
 	if buckets == nil {
 		var err error
-		if buckets, err = j.Buckets.Choose(ctx, nil); err != nil {
+		if buckets, err = p.Buckets.Choose(ctx, nil); err != nil {
 			reports = append(reports, cluster.JanitorBucketReport{Errs: []error{err}})
 		}
 	}
-	return append(reports, staggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+	return append(reports, repairStaggered(buckets, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 		return work(ctx, request, bucket, awaitTurn)
 	})...)
 }
 
-func (j *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+func (p *process) repair(ctx context.Context, request Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 	// A periodic run must not write to the store each time.
 	options := repair.Options{OnlyIfNeeded: request.Reason == ReasonPeriodic, Discard: request.Discard, MustSave: request.MustSave, AwaitTurn: awaitTurn}
 	if request.Reason == ReasonFailover && request.Unattended { // the rebuild is waiting, but only a full run reports lost vbuckets
-		doc, err := j.Buckets.Get(ctx, bucket)
+		doc, err := p.Buckets.Get(ctx, bucket)
 		options.OnlyIfNeeded = err == nil && !slices.ContainsFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == vbmap.Undefined })
 	}
 	if !options.OnlyIfNeeded { // there is no check to share, and the repair should begin with the latest document
@@ -297,32 +297,32 @@ func (j *process) repair(ctx context.Context, request Request, bucket string, aw
 	} else if request.Reason == ReasonDemand {
 		options.ConnectTimeout = commandConnectTimeout
 	}
-	options.Replaced = settings.NamesOf(j.Members.FailedOver())
-	result := j.Bucket(ctx, bucket, options)
+	options.Replaced = settings.NamesOf(p.Members.FailedOver())
+	result := p.Bucket(ctx, bucket, options)
 	for node, vbs := range result.Demoted {
-		j.Demotions.Publish(catalog.Failback{Node: node, Bucket: bucket, VBuckets: vbs})
+		p.Demotions.Publish(catalog.Failback{Node: node, Bucket: bucket, VBuckets: vbs})
 	}
 	report := janitorReport(bucket, result)
 	for i, err := range report.Errs {
-		report.Errs[i] = j.Needed.ExplainFull(err)
+		report.Errs[i] = p.Needed.ExplainFull(err)
 	}
-	if doc, err := j.Buckets.Get(ctx, bucket); err == nil {
-		j.Router.Expect(bucket, doc.Map)
-		j.handleRival(ctx, doc, report.Errs)
+	if doc, err := p.Buckets.Get(ctx, bucket); err == nil {
+		p.Router.Expect(bucket, doc.Map)
+		p.handleRival(ctx, doc, report.Errs)
 		if request.Reason == ReasonPeriodic && len(report.Errs) == 0 { // all servers have just answered, so this is unlikely to wait
-			if err := j.Age.CheckForRival(ctx, doc); err != nil {
-				j.log.Debug("map_not_read", "bucket", bucket, "err", err) // the next run tries again
+			if err := p.Staleness.CheckForRival(ctx, doc); err != nil {
+				p.log.Debug("map_not_read", "bucket", bucket, "err", err) // the next run tries again
 			}
 		}
-		j.ReleaseSnapshots(ctx, doc)
+		p.ReleaseSnapshots(ctx, doc)
 	}
 	return report
 }
 
 // resume only opens missing streams.
-func (j *process) resume(ctx context.Context, _ Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+func (p *process) resume(ctx context.Context, _ Request, bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 	awaitTurn()
-	return janitorReport(bucket, j.Resume(ctx, bucket))
+	return janitorReport(bucket, p.Resume(ctx, bucket))
 }
 
 // Name is the name of the process.
@@ -330,16 +330,16 @@ const Name = "janitor"
 
 // handleRival reacts to errors that show that another manager is replicating the bucket. It has the nodes' maps checked again, and stops this manager's
 // workers if the other manager has a newer map.
-func (j *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []error) {
+func (p *process) handleRival(ctx context.Context, doc store.BucketDoc, errs []error) {
 	for _, err := range errs {
 		var another *cluster.AnotherManagerError
 		var older *cluster.StoreOlderError
 		switch {
 		case errors.As(err, &another):
-			j.Age.Invalidate(doc.Name)
+			p.Staleness.Invalidate(doc.Name)
 		case errors.As(err, &older) && older.Rival:
 			for _, node := range doc.Servers {
-				_ = j.Workers.Stop(ctx, doc.Name, node) // the next run tries again
+				_ = p.Workers.Stop(ctx, doc.Name, node) // the next run tries again
 			}
 		}
 	}

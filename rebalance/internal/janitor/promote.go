@@ -18,7 +18,7 @@ import (
 
 // Promote makes one node's copy the active, to settle a conflict. Nothing else may run meanwhile.
 func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node string) error {
-	held, err := j.heldNow(ctx, bucket, vb)
+	held, err := j.currentHold(ctx, bucket, vb)
 	if err != nil {
 		return err
 	}
@@ -38,11 +38,11 @@ func (j *Janitor) Promote(ctx context.Context, bucket string, vb uint16, node st
 		return err
 	}
 	j.Log.With("part", "orchestrator", "bucket", bucket).Warn("copy_promoted", "vb", vb, "node", node, "conflict", held)
-	held, err = j.heldNow(ctx, bucket, vb)
+	held, err = j.currentHold(ctx, bucket, vb)
 	return errors.Join(err, held)
 }
 
-// PromoteKept makes kept copies active, and returns them. Nothing else may run meanwhile.
+// PromoteKept makes diverged copies active, and returns them. Nothing else may run meanwhile.
 func (j *Janitor) PromoteKept(ctx context.Context, bucket string, request cluster.KeptPromotion) (cluster.Divergence, error) {
 	if _, err := j.Buckets.Get(ctx, bucket); err != nil {
 		return nil, err
@@ -128,8 +128,8 @@ func candidates(held error) (nodes []string) {
 	return nodes
 }
 
-// heldNow runs the janitor on a bucket, and returns why a vbucket is held.
-func (j *Janitor) heldNow(ctx context.Context, bucket string, vb uint16) (held, err error) {
+// currentHold runs the janitor on a bucket, and returns why a vbucket is held.
+func (j *Janitor) currentHold(ctx context.Context, bucket string, vb uint16) (held, err error) {
 	doc, err := j.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func (j *Janitor) activateOnly(ctx context.Context, doc store.BucketDoc, answers
 		return nil
 	}
 	for _, other := range slices.Sorted(maps.Keys(answers)) {
-		if is, has := answers[other].Copies[vb]; has && other != node && is.State != mcbp.VBucketDead {
+		if vbCopy, has := answers[other].Copies[vb]; has && other != node && vbCopy.State != mcbp.VBucketDead {
 			if err := set(other, mcbp.VBucketDead, nil); err != nil {
 				return err
 			}

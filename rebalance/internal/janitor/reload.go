@@ -26,21 +26,21 @@ const (
 )
 
 // reloadRefused runs until ctx ends. It is independent of the janitor's runs, which may be rare.
-func (j *process) reloadRefused(ctx context.Context) {
+func (p *process) reloadRefused(ctx context.Context) {
 	var due map[[2]string]time.Time // the next attempt, by bucket and node
 	for timing.Sleep(ctx, time.Until(timing.NextTick(time.Now(), insync.WatchInterval, 0))) {
-		loads, buckets, next := j.RefusedLoads(), map[string][]string{}, map[[2]string]time.Time{}
-		for _, load := range loads {
-			buckets[load.Node] = append(buckets[load.Node], load.Bucket)
+		incarnations, buckets, next := p.RefusedIncarnations(), map[string][]string{}, map[[2]string]time.Time{}
+		for _, incarnation := range incarnations {
+			buckets[incarnation.Node] = append(buckets[incarnation.Node], incarnation.Bucket)
 		}
-		j.Health.SetRefusing(buckets)
-		for _, load := range loads {
-			key := [2]string{load.Bucket, load.Node}
+		p.Health.SetRefusing(buckets)
+		for _, incarnation := range incarnations {
+			key := [2]string{incarnation.Bucket, incarnation.Node}
 			at, known := due[key]
 			if !known { // the health checks have to measure the disk first
 				at = time.Now().Add(2 * insync.WatchInterval)
 			}
-			if !time.Now().Before(at) && j.tryUnload(ctx, load) {
+			if !time.Now().Before(at) && p.tryUnload(ctx, incarnation) {
 				at = time.Now().Add(reloadInterval)
 			}
 			next[key] = at
@@ -49,27 +49,27 @@ func (j *process) reloadRefused(ctx context.Context) {
 	}
 }
 
-// tryUnload ends a load unless its disk is known to be full, and reports whether it has tried.
-func (j *process) tryUnload(ctx context.Context, load repair.RefusedLoad) bool {
-	node, free := j.Health.Node(load.Node), j.Health.FreeDisk(load.Node, load.Bucket)
-	if j.Maintenance.On() || node.State != cluster.NodeUp || node.DiskFails {
+// tryUnload ends an incarnation unless its disk is known to be full, and reports whether it has tried.
+func (p *process) tryUnload(ctx context.Context, incarnation repair.RefusedIncarnation) bool {
+	node, free := p.Health.Node(incarnation.Node), p.Health.FreeDisk(incarnation.Node, incarnation.Bucket)
+	if p.Maintenance.On() || node.State != cluster.NodeUp || node.DiskFails {
 		return false
 	}
-	doc, err := j.Buckets.Get(ctx, load.Bucket)
+	doc, err := p.Buckets.Get(ctx, incarnation.Bucket)
 	if err == nil && free != nil && *free < uint64(doc.VBuckets)*roomPerVBucket {
 		return false
 	}
 	if err == nil {
-		unload := enginecmd.Unload{Bucket: load.Bucket, Load: load.ID}
-		err = enginecmd.Exec(ctx, j.Guard.SendFor(nodes.Erase), j.Limits.Apply, load.Node, load.Bucket, unload)
+		unload := enginecmd.Unload{Bucket: incarnation.Bucket, Load: incarnation.ID}
+		err = enginecmd.Exec(ctx, p.Guard.SendFor(nodes.Erase), p.Limits.Apply, incarnation.Node, incarnation.Bucket, unload)
 	}
-	if err == nil && !slices.Contains(doc.Servers, load.Node) {
-		err = j.ForgetRefusal(ctx, doc, load.Node)
+	if err == nil && !slices.Contains(doc.Servers, incarnation.Node) {
+		err = p.ForgetRefusal(ctx, doc, incarnation.Node)
 	}
 	if err != nil {
-		j.log.Warn("bucket_not_unloaded", "bucket", load.Bucket, "node", load.Node, "err", err)
+		p.log.Warn("bucket_not_unloaded", "bucket", incarnation.Bucket, "node", incarnation.Node, "err", err)
 	} else {
-		j.log.Info("bucket_unloaded", "bucket", load.Bucket, "node", load.Node)
+		p.log.Info("bucket_unloaded", "bucket", incarnation.Bucket, "node", incarnation.Node)
 	}
 	return true
 }

@@ -23,81 +23,81 @@ import (
 // repairWorkers implements [repair.Workers].
 type repairWorkers struct{ parts *Parts }
 
-func (a repairWorkers) Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error) {
-	return a.parts.Workers.Ask(ctx, timeout, bucket, node, c)
+func (w repairWorkers) Ask(ctx context.Context, timeout time.Duration, bucket, node string, c workercmd.Command) (any, error) {
+	return w.parts.Workers.Ask(ctx, timeout, bucket, node, c)
 }
 
-func (a repairWorkers) Start(ctx context.Context, bucket, node string) error {
-	return a.parts.Workers.StartOn(ctx, bucket, node)
+func (w repairWorkers) Start(ctx context.Context, bucket, node string) error {
+	return w.parts.Workers.StartOn(ctx, bucket, node)
 }
 
 // stopTimeout is how long a node's agent may take to end the replications of a bucket. A running agent needs a few milliseconds.
 const stopTimeout = 2 * time.Second
 
-func (a repairWorkers) Stop(ctx context.Context, bucket, node string) error {
-	if _, hasAgent := a.parts.Members.AgentOf(node); hasAgent {
+func (w repairWorkers) Stop(ctx context.Context, bucket, node string) error {
+	if _, hasAgent := w.parts.Members.AgentOf(node); hasAgent {
 		timeout := stopTimeout
-		if is := a.parts.Health.Node(node); is.Gone() && is.Problem == cluster.NodeNoAgent {
+		if nodeHealth := w.parts.Health.Node(node); nodeHealth.Gone() && nodeHealth.Problem == cluster.NodeNoAgent {
 			timeout = stopTimeout / 20 // the node has been silent for seconds, and clients are waiting
 		}
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, timeout)
 		defer cancel()
 	}
-	return a.parts.Workers.StopOn(ctx, bucket, node)
+	return w.parts.Workers.StopOn(ctx, bucket, node)
 }
 
-func (a repairWorkers) Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	if peer, hasAgent := a.parts.Router.Remote.Peer(node); hasAgent && peer.State != remote.Connected {
+func (w repairWorkers) Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
+	if peer, hasAgent := w.parts.Router.Remote.Peer(node); hasAgent && peer.State != remote.Connected {
 		return nil, peer.Err
 	}
-	return a.parts.Workers.Renew(ctx, stopTimeout, bucket, node)
+	return w.parts.Workers.Renew(ctx, stopTimeout, bucket, node)
 }
 
-func (a repairWorkers) Heard(node string) bool { return !a.parts.Health.Node(node).Gone() }
+func (w repairWorkers) Heard(node string) bool { return !w.parts.Health.Node(node).Gone() }
 
-func (a repairWorkers) LastHeard(node string) time.Time {
-	if a.parts.Health.Node(node).Problem == cluster.NodeSlow { // it doesn't answer, but other nodes get traffic from it, so it may still take writes
+func (w repairWorkers) LastHeard(node string) time.Time {
+	if w.parts.Health.Node(node).Problem == cluster.NodeSlow { // it doesn't answer, but other nodes get traffic from it, so it may still take writes
 		return time.Now()
 	}
-	return a.parts.Health.LastHeard(node)
+	return w.parts.Health.LastHeard(node)
 }
 
-func (a repairWorkers) Interrupted(node string) time.Time { return a.parts.Health.Interrupted(node) }
+func (w repairWorkers) Interrupted(node string) time.Time { return w.parts.Health.Interrupted(node) }
 
-func (a repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
-	if _, hasAgent := a.parts.Members.AgentOf(node); !hasAgent {
+func (w repairWorkers) Dropped(node string, err error) (at time.Time, ok bool) {
+	if _, hasAgent := w.parts.Members.AgentOf(node); !hasAgent {
 		return at, false
 	}
 	if errors.Is(err, syscall.ECONNREFUSED) || errors.As(err, new(*wire.Unrecorded)) { // the agent does not run, or refuses all changes
 		return at, true
 	}
-	return a.parts.Router.Remote.Release(node), true
+	return w.parts.Router.Remote.Release(node), true
 }
 
-func (a repairWorkers) Create(ctx context.Context, bucket, node string) error {
-	return a.parts.Creator.CreateAgain(ctx, bucket, node)
+func (w repairWorkers) Create(ctx context.Context, bucket, node string) error {
+	return w.parts.Creator.CreateAgain(ctx, bucket, node)
 }
 
-func (a repairWorkers) Demote(ctx context.Context, bucket, node string, vbs []uint16) error {
-	return a.parts.Demoter.Demote(ctx, bucket, node, func(vb uint16) bool { return slices.Contains(vbs, vb) })
+func (w repairWorkers) Demote(ctx context.Context, bucket, node string, vbs []uint16) error {
+	return w.parts.Demoter.Demote(ctx, bucket, node, func(vb uint16) bool { return slices.Contains(vbs, vb) })
 }
 
-func (a repairWorkers) Quiesce(
+func (w repairWorkers) Quiesce(
 	ctx context.Context, bucket, node string, enough func(context.Context, map[uint16]kv.VBucketInfo) bool,
 ) (*workercmd.Block, error) {
-	return a.parts.Demoter.Quiesce(ctx, bucket, node, enough)
+	return w.parts.Demoter.Quiesce(ctx, bucket, node, enough)
 }
 
-func (a repairWorkers) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
-	return a.parts.Demoter.Admit(ctx, bucket, node, block)
+func (w repairWorkers) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
+	return w.parts.Demoter.Admit(ctx, bucket, node, block)
 }
 
-func (a repairWorkers) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
-	copies, err := enginecmd.Ask(ctx, a.parts.Guard.SendFor(nodes.Look), a.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
-	for _, is := range copies {
-		if is.State == mcbp.VBucketActive && is.Newest.After(newest) { // replicas may have caught up already
-			newest = is.Newest
+func (w repairWorkers) Newest(ctx context.Context, bucket, node string) (newest time.Time, err error) {
+	copies, err := enginecmd.Ask(ctx, w.parts.Guard.SendFor(nodes.Look), w.parts.Limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	for _, info := range copies {
+		if info.State == mcbp.VBucketActive && info.Newest.After(newest) { // replicas may have caught up already
+			newest = info.Newest
 		}
 	}
 	return newest, err
@@ -111,12 +111,12 @@ type repairMaps struct {
 
 func (m repairMaps) Check(ctx context.Context, doc store.BucketDoc, copies map[string]workercmd.Copies) error {
 	if copies == nil {
-		return m.parts.Age.Check(ctx, doc.Name)
+		return m.parts.Staleness.Check(ctx, doc.Name)
 	}
-	if err := m.parts.Age.RefuseStrangers(ctx, doc, slices.Sorted(maps.Keys(copies))...); err != nil {
+	if err := m.parts.Staleness.RefuseStrangers(ctx, doc, slices.Sorted(maps.Keys(copies))...); err != nil {
 		return err
 	}
-	return m.parts.Age.Compare(ctx, doc, copies)
+	return m.parts.Staleness.Compare(ctx, doc, copies)
 }
 
 func (m repairMaps) Publish(ctx context.Context, bucket string) {

@@ -23,7 +23,7 @@ import (
 type saver struct{ parts *Parts }
 
 // marks is the store's record diverged/BUCKET, which was added in 0.5.
-func (s saver) marks(bucket string) *catalog.Kept[[]diverged.Mark] {
+func (s saver) marks(bucket string) *catalog.Cached[[]diverged.Mark] {
 	return catalog.Keep[[]diverged.Mark](s.parts.Store, "diverged/"+bucket)
 }
 

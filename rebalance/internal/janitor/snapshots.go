@@ -21,7 +21,7 @@ func (j *Janitor) ReleaseSnapshots(ctx context.Context, doc store.BucketDoc) {
 	}
 	holders := slices.Clone(doc.Servers)
 	for _, node := range j.Members.All() { // a node that was failed over for its full disk needs the space most
-		if is := j.Health.Node(node.Name); is.State == cluster.NodeUp && is.Problem != cluster.NodeSlow && is.Problem != cluster.NodeNoAgent {
+		if nodeHealth := j.Health.Node(node.Name); nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeSlow && nodeHealth.Problem != cluster.NodeNoAgent {
 			holders = lists.Union(holders, []string{node.Name})
 		}
 	}

@@ -14,10 +14,10 @@ import (
 // refuses the clients of each bucket until that bucket has been repaired.
 const headStart = time.Second
 
-// staggered repairs one bucket after the other, but lets slow repairs overlap. It calls repair for all buckets at once, so that their checks share
+// repairStaggered repairs one bucket after the other, but lets slow repairs overlap. It calls repair for all buckets at once, so that their checks share
 // the messages to each node. repair must call awaitTurn before it takes an epoch. Panics are passed on to the caller, so that they crash the
 // janitor and not the program.
-func staggered(buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
+func repairStaggered(buckets []string, repair func(bucket string, awaitTurn func()) cluster.JanitorBucketReport) []cluster.JanitorBucketReport {
 	reports, panics := make([]cluster.JanitorBucketReport, len(buckets)), make([]error, len(buckets))
 	turns, ended := make([]chan struct{}, len(buckets)), make([]chan struct{}, len(buckets))
 	var repairs sync.WaitGroup

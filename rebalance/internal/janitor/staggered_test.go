@@ -14,7 +14,7 @@ func TestOnlySlowRepairsOverlap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		takes := map[string]time.Duration{"quick": time.Millisecond, "slow": time.Minute}
-		reports := staggered([]string{"quick", "slow", "sound", "last"}, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
+		reports := repairStaggered([]string{"quick", "slow", "sound", "last"}, func(bucket string, awaitTurn func()) cluster.JanitorBucketReport {
 			if bucket != "sound" {
 				awaitTurn()
 			}
@@ -28,6 +28,6 @@ func TestOnlySlowRepairsOverlap(t *testing.T) {
 
 func TestAPanicInARepairReachesTheCaller(t *testing.T) {
 	assert.Panics(t, func() {
-		staggered([]string{"orders"}, func(string, func()) cluster.JanitorBucketReport { panic("bug") })
+		repairStaggered([]string{"orders"}, func(string, func()) cluster.JanitorBucketReport { panic("bug") })
 	})
 }

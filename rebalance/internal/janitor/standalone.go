@@ -43,39 +43,39 @@ type standaloneBuckets struct {
 }
 
 // takeAll takes over the members' standalone buckets, unless the cluster has them already.
-func (a *standaloneBuckets) takeAll(ctx context.Context) {
+func (b *standaloneBuckets) takeAll(ctx context.Context) {
 	separate := map[string]*cluster.SeparateBucketsError{}
-	defer func() { a.separate.Store(&separate) }()
-	for _, bucket := range a.Engines.StandaloneBuckets(settings.NamesOf(a.Members.Active())...) {
-		a.mu.Lock()
-		_, err := a.take(ctx, cluster.BucketConfig{Name: bucket, Replicas: 1}, true)
+	defer func() { b.separate.Store(&separate) }()
+	for _, bucket := range b.Engines.StandaloneBuckets(settings.NamesOf(b.Members.Active())...) {
+		b.mu.Lock()
+		_, err := b.take(ctx, cluster.BucketConfig{Name: bucket, Replicas: 1}, true)
 		if err == nil {
-			err = a.checkOutsiders(ctx, bucket)
+			err = b.checkOutsiders(ctx, bucket)
 		}
-		if is := (*cluster.SeparateBucketsError)(nil); errors.As(err, &is) {
-			separate[bucket] = is
+		if separateBucketsError := (*cluster.SeparateBucketsError)(nil); errors.As(err, &separateBucketsError) {
+			separate[bucket] = separateBucketsError
 		}
 		text := ""
 		if err != nil {
 			text = err.Error()
 		}
-		changed := a.logged[bucket] != text
-		a.logged[bucket] = text
-		a.mu.Unlock()
+		changed := b.logged[bucket] != text
+		b.logged[bucket] = text
+		b.mu.Unlock()
 		if err != nil && changed && ctx.Err() == nil {
-			a.Log.With("part", "janitor", "bucket", bucket).Warn("bucket_not_taken_over", "err", err)
+			b.Log.With("part", "janitor", "bucket", bucket).Warn("bucket_not_taken_over", "err", err)
 		}
 	}
 }
 
 // checkOutsiders returns a *[cluster.SeparateBucketsError] if a bucket has documents on members that are not among its servers.
-func (a *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) error {
-	doc, err := a.Buckets.Get(ctx, bucket)
+func (b *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) error {
+	doc, err := b.Buckets.Get(ctx, bucket)
 	if err != nil {
 		return nil //nolint:nilerr // the bucket doesn't exist, or the janitor's run reports the error
 	}
-	nodes := slices.DeleteFunc(a.Members.Active(), func(n cluster.Node) bool { return slices.Contains(doc.Servers, n.Name) })
-	found, err := a.find(ctx, bucket, nodes)
+	nodes := slices.DeleteFunc(b.Members.Active(), func(n cluster.Node) bool { return slices.Contains(doc.Servers, n.Name) })
+	found, err := b.find(ctx, bucket, nodes)
 	if len(found) == 0 {
 		return err
 	}
@@ -83,8 +83,8 @@ func (a *standaloneBuckets) checkOutsiders(ctx context.Context, bucket string) e
 }
 
 // Contested returns the members with documents that cannot be taken over, and why.
-func (a *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
-	separate := a.separate.Load()
+func (b *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
+	separate := b.separate.Load()
 	if separate == nil {
 		return nil
 	}
@@ -98,11 +98,11 @@ func (a *standaloneBuckets) Contested() (members []cluster.ContestedMember) {
 
 // take takes over a member's standalone bucket if it has documents. With anySize, any number of vbuckets is accepted, and a later request to create
 // the bucket can still choose the other settings. The caller holds mu.
-func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
-	if _, err := a.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
+func (b *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfig, anySize bool) (taken bool, err error) {
+	if _, err := b.Buckets.Get(ctx, config.Name); !errors.Is(err, store.ErrNotFound) {
 		return false, err
 	}
-	found, err := a.find(ctx, config.Name, a.Members.Active())
+	found, err := b.find(ctx, config.Name, b.Members.Active())
 	if err != nil || len(found) == 0 {
 		return false, err
 	}
@@ -124,28 +124,28 @@ func (a *standaloneBuckets) take(ctx context.Context, config cluster.BucketConfi
 	if config, err = settings.CheckBucket(config); err != nil {
 		return false, err
 	}
-	if quota, err := a.Creator.QuotaOn(ctx, node, config.Name); err != nil {
+	if quota, err := b.Creator.QuotaOn(ctx, node, config.Name); err != nil {
 		return false, err
 	} else if quota > config.QuotaBytes { // the documents may not fit into a lower quota
 		config.QuotaBytes = quota
 	}
-	if err := a.Creator.Save(ctx, nodes.StoredConfig{BucketConfig: config, TakenOver: anySize}); err != nil {
+	if err := b.Creator.Save(ctx, nodes.StoredConfig{BucketConfig: config, TakenOver: anySize}); err != nil {
 		return false, err
 	}
-	doc, err := a.Buckets.Create(ctx, store.BucketDoc{
+	doc, err := b.Buckets.Create(ctx, store.BucketDoc{
 		Name: config.Name, UUID: published.UUID, VBuckets: size, Replicas: config.Replicas, Servers: []string{node},
 		// No empty slots for the missing replicas: they would count towards the majority, and block durable writes.
 		Map:     slices.Repeat(vbmap.Map{{node}}, size).Clone(),
-		Clients: a.Publisher.Clients(ctx, config.Name, nil, []string{node}),
+		Clients: b.Publisher.Clients(ctx, config.Name, nil, []string{node}),
 	})
 	if err != nil {
 		return false, err
 	}
-	a.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", node, "vbuckets", size)
-	a.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
+	b.Log.With("part", "janitor", "bucket", doc.Name).Info("bucket_taken_over", "node", node, "vbuckets", size)
+	b.Buckets.Events.Publish(cluster.BucketCreated{Bucket: doc.Name, At: time.Now()})
 	// Publish the map before any vbucket moves away: a node that has a manager's map no longer admits clients by itself after a restart.
-	a.Buckets.TryPublish(ctx, doc.Name, a.Log.With("part", "janitor", "bucket", doc.Name))
-	return true, a.Workers.Start(ctx, doc.Name, doc.Servers)
+	b.Buckets.TryPublish(ctx, doc.Name, b.Log.With("part", "janitor", "bucket", doc.Name))
+	return true, b.Workers.Start(ctx, doc.Name, doc.Servers)
 }
 
 // checkTakeOver refuses settings that a standalone bucket can't get, or only with consent.
@@ -162,20 +162,20 @@ func checkTakeOver(config cluster.BucketConfig) error {
 }
 
 // find returns the published map of each member on which the bucket is standalone and has documents.
-func (a *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
+func (b *standaloneBuckets) find(ctx context.Context, bucket string, members []cluster.Node) (map[string]*publish.Published, error) {
 	var ask []string
 	for _, node := range members {
-		_ = a.Guard.Pass(ctx, nodes.TakeOver, "", node.Name) // queries the node unless that has been done
-		if slices.Contains(a.Engines.StandaloneBuckets(node.Name), bucket) {
+		_ = b.Guard.Pass(ctx, nodes.TakeOver, "", node.Name) // queries the node unless that has been done
+		if slices.Contains(b.Engines.StandaloneBuckets(node.Name), bucket) {
 			ask = append(ask, node.Name)
 		}
 	}
 	found, err := engineconn.OnNodes(ask, "asking for the map", func(node string) (*publish.Published, error) {
-		published, err := a.Age.PublishedOn(ctx, node, bucket)
+		published, err := b.Staleness.PublishedOn(ctx, node, bucket)
 		if err != nil || !published.Standalone {
 			return nil, err
 		}
-		used, err := a.Creator.Used(ctx, node, bucket)
+		used, err := b.Creator.Used(ctx, node, bucket)
 		if err != nil || !used {
 			return nil, err
 		}
@@ -186,17 +186,17 @@ func (a *standaloneBuckets) find(ctx context.Context, bucket string, members []c
 }
 
 // Check refuses a node with documents in a standalone bucket, if the cluster or another member has a bucket of that name too.
-func (a *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
-	for _, bucket := range a.Engines.StandaloneBuckets(node.Name) {
-		found, err := a.find(ctx, bucket, []cluster.Node{node})
+func (b *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error {
+	for _, bucket := range b.Engines.StandaloneBuckets(node.Name) {
+		found, err := b.find(ctx, bucket, []cluster.Node{node})
 		if err != nil || len(found) == 0 {
 			continue // the janitor asks again
 		}
-		_, err = a.Buckets.Get(ctx, bucket)
+		_, err = b.Buckets.Get(ctx, bucket)
 		if err == nil {
 			return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: []string{node.Name}, Exists: true}
 		}
-		if others, _ := a.find(ctx, bucket, a.Members.Active()); len(others) > 0 {
+		if others, _ := b.find(ctx, bucket, b.Members.Active()); len(others) > 0 {
 			return &cluster.SeparateBucketsError{Bucket: bucket, Nodes: []string{slices.Sorted(maps.Keys(others))[0], node.Name}}
 		}
 	}
@@ -205,26 +205,26 @@ func (a *standaloneBuckets) Check(ctx context.Context, node cluster.Node) error 
 
 // TakeOrConfigure handles a request to create a bucket that already exists, either as a standalone bucket on a node, or in the cluster, perhaps
 // because the janitor has just taken it over.
-func (a *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	switch _, err := a.Buckets.Get(ctx, config.Name); {
+func (b *standaloneBuckets) TakeOrConfigure(ctx context.Context, config cluster.BucketConfig) (taken bool, err error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	switch _, err := b.Buckets.Get(ctx, config.Name); {
 	case err == nil:
-		return true, a.configure(ctx, config)
+		return true, b.configure(ctx, config)
 	case errors.Is(err, store.ErrNotFound):
-		return a.take(ctx, config, false)
+		return b.take(ctx, config, false)
 	default:
 		return false, err
 	}
 }
 
 // configure applies the settings of a create request to a bucket that was taken over. For any other bucket, it reports that the name is in use.
-func (a *standaloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
-	taken, err := a.Creator.TakenOver(ctx, config.Name)
+func (b *standaloneBuckets) configure(ctx context.Context, config cluster.BucketConfig) error {
+	taken, err := b.Creator.TakenOver(ctx, config.Name)
 	if err != nil || !taken {
 		return cmp.Or(err, error(bucketExists(config.Name)))
 	}
-	doc, err := a.Buckets.Get(ctx, config.Name)
+	doc, err := b.Buckets.Get(ctx, config.Name)
 	if err != nil {
 		return err
 	}
@@ -234,12 +234,12 @@ func (a *standaloneBuckets) configure(ctx context.Context, config cluster.Bucket
 	if doc.VBuckets != config.VBuckets {
 		return &cluster.BucketSizeError{Bucket: config.Name, Has: doc.VBuckets, Needed: config.VBuckets, Documents: true}
 	}
-	_, err = a.Buckets.Update(ctx, config.Name, func(doc *store.BucketDoc) error {
+	_, err = b.Buckets.Update(ctx, config.Name, func(doc *store.BucketDoc) error {
 		doc.Replicas = config.Replicas
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	return a.Creator.SaveConfig(ctx, config)
+	return b.Creator.SaveConfig(ctx, config)
 }

@@ -21,25 +21,25 @@ type (
 	watched  struct{ began time.Time }
 )
 
-func (j *process) Init(c *actors.Context) error {
-	if j.Polls {
+func (p *process) Init(c *actors.Context) error {
+	if p.Polls {
 		c.SendAfter(insync.WatchInterval, watchDue{})
 		c.Go(func(ctx context.Context) any {
-			j.reloadRefused(ctx)
+			p.reloadRefused(ctx)
 			return nil
 		})
 	}
 	return nil
 }
 
-// watching handles the messages that drive the polls, and reports whether msg was one of them.
-func (j *process) watching(c *actors.Context, msg any) bool {
+// handlePollMessage handles the messages that drive the polls, and reports whether msg was one of them.
+func (p *process) handlePollMessage(c *actors.Context, msg any) bool {
 	now := c.Clock().Now()
 	switch m := msg.(type) {
 	case watchDue:
 		c.Go(func(ctx context.Context) any {
-			if err := j.watch(ctx); err != nil && ctx.Err() == nil {
-				j.log.Warn("copies_not_watched", "err", err)
+			if err := p.watch(ctx); err != nil && ctx.Err() == nil {
+				p.log.Warn("copies_not_watched", "err", err)
 			}
 			return watched{now}
 		})

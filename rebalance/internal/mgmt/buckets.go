@@ -81,20 +81,20 @@ func (s *Server) bucket(ctx context.Context, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	is := bucketInfo{
+	info := bucketInfo{
 		Name: name, UUID: config.UUID, VBuckets: len(config.VBuckets.Map), Replicas: config.VBuckets.Replicas, Capabilities: config.Capabilities,
 	}
 	for _, engine := range engines {
-		is.Nodes = append(is.Nodes, engine.info())
-		if is.Type == "" {
-			is.readSettings(engine.Stats)
+		info.Nodes = append(info.Nodes, engine.info())
+		if info.Type == "" {
+			info.readSettings(engine.Stats)
 		}
 	}
-	if is.Type == "" {
+	if info.Type == "" {
 		return nil, errSilent
 	}
-	is.Quota.Total = is.Quota.PerNode * uint64(len(engines))
-	return json.Marshal(is)
+	info.Quota.Total = info.Quota.PerNode * uint64(len(engines))
+	return json.Marshal(info)
 }
 
 func (e Engine) info() nodeInfo {

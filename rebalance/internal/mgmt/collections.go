@@ -48,9 +48,9 @@ const (
 // collectionRoutes adds the routes that SDKs use to manage collections.
 func (s *Server) collectionRoutes(mux *http.ServeMux) {
 	const scopes = "/pools/default/buckets/{bucket}/scopes"
-	mux.HandleFunc("GET "+scopes, s.admitted(s.collections))
+	mux.HandleFunc("GET "+scopes, s.withAdmission(s.collections))
 	changing := func(edit func(r *http.Request, m *manifest, id string) error) http.HandlerFunc {
-		return s.admitted(func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
+		return s.withAdmission(func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string) {
 			s.change(ctx, w, r, bucket, edit)
 		})
 	}
@@ -84,7 +84,7 @@ func (s *Server) collectionRoutes(mux *http.ServeMux) {
 		}
 		return m.createCollection(id, r.PathValue("scope"), collection{Name: r.PostForm.Get("name"), MaxTTL: ttl})
 	})
-	ensure := s.admitted(s.ensure)
+	ensure := s.withAdmission(s.ensure)
 	mux.HandleFunc("POST "+scopes+"/{scope}/{what}", func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case r.PathValue("scope") == "@ensureManifest": // no scope has this name

@@ -54,7 +54,7 @@ var errTooManyLogins = errors.New("too many logins at the same time")
 // check is [Source.Login] with a cache.
 func (l *logins) check(ctx context.Context, user, password, bucket string) error {
 	key := l.digest(user, password, bucket)
-	if l.known(key) {
+	if l.contains(key) {
 		return nil
 	}
 	select {
@@ -88,7 +88,7 @@ func (l *logins) digest(parts ...string) [sha256.Size]byte {
 	return sha256.Sum256(text)
 }
 
-func (l *logins) known(key [sha256.Size]byte) bool {
+func (l *logins) contains(key [sha256.Size]byte) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return time.Now().Before(l.good[key])

@@ -109,7 +109,7 @@ func (s *Server) begin() bool {
 
 func (s *Server) handler() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /whoami", s.admitted(func(_ context.Context, w http.ResponseWriter, r *http.Request, _ string) {
+	mux.HandleFunc("GET /whoami", s.withAdmission(func(_ context.Context, w http.ResponseWriter, r *http.Request, _ string) {
 		user, _, _ := r.BasicAuth() // clients check that the manager accepts them
 		writeJSON(w, struct {
 			ID     string `json:"id"`
@@ -122,12 +122,12 @@ func (s *Server) handler() http.Handler {
 		"/pools/default/b/{bucket}":       s.source.ClientMap,
 		"/pools/default/buckets/{bucket}": s.bucket,
 	} {
-		mux.HandleFunc("GET "+path, s.admitted(func(ctx context.Context, w http.ResponseWriter, _ *http.Request, bucket string) {
+		mux.HandleFunc("GET "+path, s.withAdmission(func(ctx context.Context, w http.ResponseWriter, _ *http.Request, bucket string) {
 			s.answer(ctx, w, bucket, find)
 		}))
 	}
-	mux.HandleFunc("GET /pools/default/buckets", s.admitted(s.buckets))
-	mux.HandleFunc("GET /pools/default/buckets/{$}", s.admitted(s.buckets)) // the Java SDK adds a slash
+	mux.HandleFunc("GET /pools/default/buckets", s.withAdmission(s.buckets))
+	mux.HandleFunc("GET /pools/default/buckets/{$}", s.withAdmission(s.buckets)) // the Java SDK adds a slash
 	mux.HandleFunc("GET /pools/default/bs/{bucket}", s.stream)
 	if s.manifests, _ = s.source.(Collections); s.manifests != nil {
 		s.collectionRoutes(mux)
@@ -137,7 +137,7 @@ func (s *Server) handler() http.Handler {
 			return
 		}
 		defer s.work.Done()
-		if !s.addressed(r.Host) || r.Header.Get("Origin") != "" {
+		if !s.isLocalHost(r.Host) || r.Header.Get("Origin") != "" {
 			refuse(w, http.StatusForbidden, "web pages may not send requests")
 			return
 		}
@@ -145,9 +145,9 @@ func (s *Server) handler() http.Handler {
 	})
 }
 
-// addressed reports whether a request is addressed to this machine. It prevents DNS rebinding: a web page can point its own domain name at
+// isLocalHost reports whether a request is addressed to this machine. It prevents DNS rebinding: a web page can point its own domain name at
 // this machine, but the browser then sends that name as the host.
-func (s *Server) addressed(host string) bool {
+func (s *Server) isLocalHost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	}
@@ -194,8 +194,8 @@ func (s *Server) admit(w http.ResponseWriter, r *http.Request, bucket string) bo
 	return false
 }
 
-// enter reserves a slot for a request. If none is free, it has sent the error.
-func enter(w http.ResponseWriter, room chan struct{}) (leave func(), entered bool) {
+// acquireSlot reserves a slot for a request. If none is free, it has sent the error.
+func acquireSlot(w http.ResponseWriter, room chan struct{}) (leave func(), entered bool) {
 	select {
 	case room <- struct{}{}:
 		return func() { <-room }, true
@@ -205,10 +205,10 @@ func enter(w http.ResponseWriter, room chan struct{}) (leave func(), entered boo
 	}
 }
 
-// admitted returns a handler that checks the login, and applies the limits on requests and time.
-func (s *Server) admitted(answer func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
+// withAdmission returns a handler that checks the login, and applies the limits on requests and time.
+func (s *Server) withAdmission(answer func(ctx context.Context, w http.ResponseWriter, r *http.Request, bucket string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		leave, entered := enter(w, s.requests)
+		leave, entered := acquireSlot(w, s.requests)
 		if !entered {
 			return
 		}
@@ -259,7 +259,7 @@ const feedInterval = 250 * time.Millisecond
 
 // stream sends the configuration of a bucket now and after each change, each followed by four line feeds.
 func (s *Server) stream(w http.ResponseWriter, r *http.Request) {
-	leave, entered := enter(w, s.streams)
+	leave, entered := acquireSlot(w, s.streams)
 	if !entered {
 		return
 	}

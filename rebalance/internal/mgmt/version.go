@@ -22,9 +22,9 @@ func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 	}
 	var oldest string
 	for _, engine := range engines {
-		is := engine.Stats["version"]
-		if n := numbers(is); n != nil && (oldest == "" || slices.Compare(n, numbers(oldest)) < 0) {
-			oldest = is
+		current := engine.Stats["version"]
+		if n := versionNumbers(current); n != nil && (oldest == "" || slices.Compare(n, versionNumbers(oldest)) < 0) {
+			oldest = current
 		}
 	}
 	if oldest == "" {
@@ -33,8 +33,8 @@ func (s *Server) version(ctx context.Context, _ string) ([]byte, error) {
 	return json.Marshal(map[string]string{"implementationVersion": oldest})
 }
 
-// numbers returns the numbers at the beginning of a version such as 7.6.2-3721-enterprise.
-func numbers(version string) (all []int) {
+// versionNumbers returns the numbers at the beginning of a version such as 7.6.2-3721-enterprise.
+func versionNumbers(version string) (all []int) {
 	for word := range strings.FieldsFuncSeq(version, func(r rune) bool { return r == '.' || r == '-' }) {
 		n, err := strconv.Atoi(word)
 		if err != nil {

@@ -41,8 +41,8 @@ func (m *Machine) beginFiles() []Effect {
 	return []Effect{m.ask(m.plan.From, workercmd.ReleaseFiles{Token: m.token, VB: m.plan.VB, MaxBytes: MaxFileBytes})}
 }
 
-// filesAnswered handles any answer in the step.
-func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effect) {
+// handleFilesAnswer handles any answer in the step.
+func (m *Machine) handleFilesAnswer(r request, value any, err error) (effects []Effect) {
 	if r.node != m.plan.From {
 		if effects = m.targetAnswered(r, value, err); len(m.waits.open) == 0 {
 			effects = append(effects, m.watchdog(), m.release(m.plan.From))
@@ -65,7 +65,7 @@ func (m *Machine) filesAnswered(r request, value any, err error) (effects []Effe
 // targetAnswered returns the next command for a target, if it has one.
 func (m *Machine) targetAnswered(r request, value any, err error) []Effect {
 	d := m.downloads[r.node]
-	done := func(why string) []Effect { return []Effect{m.copied(r.node, why), m.watchdog(), m.release(r.node)} }
+	done := func(why string) []Effect { return []Effect{m.copyResult(r.node, why), m.watchdog(), m.release(r.node)} }
 	switch _, loaded := r.command.(workercmd.LoadFiles); {
 	case d.reported:
 		return nil
@@ -96,8 +96,8 @@ func (m *Machine) release(node string) Effect {
 	return m.ask(node, workercmd.ReleaseFiles{Token: m.token, VB: m.plan.VB})
 }
 
-// copied reports the outcome for a target. why is empty if it has the files.
-func (m *Machine) copied(node, why string) Effect {
+// copyResult reports the outcome for a target. why is empty if it has the files.
+func (m *Machine) copyResult(node, why string) Effect {
 	d := m.downloads[node]
 	d.reported = true
 	if why != "" {
@@ -110,7 +110,7 @@ func (m *Machine) copied(node, why string) Effect {
 func (m *Machine) skipFiles(why string) (effects []Effect) {
 	for _, node := range m.plan.Files {
 		if !m.downloads[node].reported {
-			effects = append(effects, m.copied(node, why))
+			effects = append(effects, m.copyResult(node, why))
 		}
 	}
 	return append(effects, m.advance()...)

@@ -204,7 +204,7 @@ func (m *Machine) advance() (effects []Effect) {
 		}
 		if asks := m.commands(); len(asks) > 0 {
 			effects = append(effects, Began{m.step()}, m.watchdog())
-			if m.waits.probed() {
+			if m.waits.usesProbes() {
 				effects = append(effects, m.timer(Probe, "", probePause))
 			}
 			return append(effects, asks...)
@@ -231,7 +231,7 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	if m.over {
 		return nil
 	}
-	if m.waits.probeAnswered(id, value, err) {
+	if m.waits.handleProbeAnswer(id, value, err) {
 		return []Effect{m.watchdog()}
 	}
 	r, ok := m.waits.open[id]
@@ -248,7 +248,7 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	}
 	switch {
 	case m.step() == cluster.StepFiles:
-		return m.filesAnswered(r, value, err)
+		return m.handleFilesAnswer(r, value, err)
 	case err == nil:
 	case m.step() == cluster.StepDelete:
 		m.leave(Failure{Why: Refused, Node: r.node, Err: err})
@@ -268,11 +268,11 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 		delete(m.reopen, r.node)
 		return []Effect{m.ask(r.node, r.command)}
 	}
-	more, progressed, failure := m.take(r, value)
+	more, progressed, failure := m.handleSuccess(r, value)
 	switch {
 	case failure != nil:
 		return m.fail(*failure)
-	case len(more) == 0 && m.waits.done():
+	case len(more) == 0 && m.waits.isDone():
 		return m.advance()
 	case progressed:
 		more = append(more, m.watchdog())
@@ -280,8 +280,8 @@ func (m *Machine) Answered(id int, value any, err error) []Effect {
 	return more
 }
 
-// take handles a successful answer, and returns what the step does next.
-func (m *Machine) take(r request, value any) (more []Effect, progressed bool, failure *Failure) {
+// handleSuccess handles a successful answer, and returns what the step does next.
+func (m *Machine) handleSuccess(r request, value any) (more []Effect, progressed bool, failure *Failure) {
 	progressed = true
 	understood := true
 	switch c := r.command.(type) {
@@ -310,7 +310,7 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 	case workercmd.ReadDigest:
 		var answer workercmd.Digest
 		if answer, understood = value.(workercmd.Digest); understood {
-			more, failure = m.compared(r.node, answer)
+			more, failure = m.handleDigest(r.node, answer)
 		}
 	}
 	if !understood {
@@ -319,8 +319,8 @@ func (m *Machine) take(r request, value any) (more []Effect, progressed bool, fa
 	return more, progressed, failure
 }
 
-// compared handles the digest of a copy. Each round begins with the active, and the last answer ends it.
-func (m *Machine) compared(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
+// handleDigest handles the digest of a copy. Each round begins with the active, and the last answer ends it.
+func (m *Machine) handleDigest(node string, d workercmd.Digest) (more []Effect, failure *Failure) {
 	if node == m.plan.From {
 		m.comparison.begin(d)
 		for _, copied := range m.plan.Build {
@@ -357,7 +357,7 @@ func (m *Machine) Fired(t Timer, late time.Duration) []Effect {
 	case late > suspended:
 		return []Effect{m.watchdog()}
 	}
-	return m.stuck()
+	return m.handleStall()
 }
 
 // probe asks all nodes that the step waits for about their progress.
@@ -371,9 +371,9 @@ func (m *Machine) probe() []Effect {
 	return effects
 }
 
-// stuck fails the move because a step makes no progress. The move goes on if DCP can replace files, or if only copies
+// handleStall fails the move because a step makes no progress. The move continues if DCP can replace files, or if only copies
 // are left to delete; it reports those as leftovers.
-func (m *Machine) stuck() []Effect {
+func (m *Machine) handleStall() []Effect {
 	after := m.limits.of(m.step())
 	if m.step() == cluster.StepFiles {
 		return m.skipFiles(fmt.Sprintf("no progress for %v; waited for %s", after, &m.waits))
@@ -422,21 +422,21 @@ func (m *Machine) StreamEnded(producer, consumer string, cause error) []Effect {
 // Stop ends the move. If its switch has begun, the move completes instead, which does not take long, unless a producer
 // refuses a stream.
 func (m *Machine) Stop() []Effect {
-	if m.over || m.switching() && !m.waits.postponed() {
+	if m.over || m.isSwitching() && !m.waits.isPostponed() {
 		m.stopping = true
 		return nil
 	}
 	return m.fail(Failure{Why: Stopped})
 }
 
-// Abort reverts the move, or returns false if it is too late. The other moves go on, and no janitor runs in between, so the move
+// Abort reverts the move, or returns false if it is too late. The other moves continue, and no janitor runs in between, so the move
 // itself restores everything that clients and replications would notice. An aborted move ends with a [Failure]. Abort may be
 // called again.
 func (m *Machine) Abort() ([]Effect, bool) {
 	if m.aborted {
 		return nil, true
 	}
-	if m.over || m.switching() {
+	if m.over || m.isSwitching() {
 		return nil, false
 	}
 	steps := []cluster.Step{cluster.StepUndoStreams}
@@ -449,8 +449,8 @@ func (m *Machine) Abort() ([]Effect, bool) {
 	return m.advance(), true
 }
 
-// switching reports whether the new active, or the new chain, may already be in use.
-func (m *Machine) switching() bool {
+// isSwitching reports whether the new active, or the new chain, may already be in use.
+func (m *Machine) isSwitching() bool {
 	return slices.ContainsFunc(m.steps[:m.at+1], func(s cluster.Step) bool {
 		return s == cluster.StepTakeover || s == cluster.StepActivate || s == cluster.StepCommit
 	})

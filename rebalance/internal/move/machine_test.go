@@ -114,7 +114,7 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 		var id int
 		d.ScanArgs(t, "id", &id)
 		if len(d.CmdArgs) == 1 {
-			return c.show(answerWell(c.machine, c.asked(id)))
+			return c.show(answerWell(c.machine, c.effectByID(id)))
 		}
 		if d.HasArg("no_memory") {
 			refused := &dcp.StreamStatusError{Op: mcbp.OpDCPAddStream, VB: 17, Role: dcp.RoleConsumer, Status: mcbp.StatusNoMemory}
@@ -168,8 +168,8 @@ func (c *conversation) command(t *testing.T, d *datadriven.TestData) string {
 	return ""
 }
 
-// asked is the effect with an ID.
-func (c *conversation) asked(id int) Effect {
+// effectByID is the effect with an ID.
+func (c *conversation) effectByID(id int) Effect {
 	for _, effect := range c.open {
 		switch e := effect.(type) {
 		case Ask:
@@ -305,18 +305,18 @@ func TestAnAbortedMoveHandsItsStreamsBack(t *testing.T) {
 // A command that is pipelined to a node is the next one that the node is asked for.
 func TestAPipelinedCommandIsTheNextOneRequested(t *testing.T) {
 	for _, chains := range [][2]vbmap.Chain{{{"n0", "n1"}, {"n3", "n1"}}, {{"n0", "n1"}, {"n1", "n0"}}, {{"n0", "n1"}, {"n0", "n2"}}, {{"n0", "n1"}, {"n2", "n0"}}} {
-		m, told := newMachine(t, chains[0], chains[1]), map[string]workercmd.Command{}
+		m, reported := newMachine(t, chains[0], chains[1]), map[string]workercmd.Command{}
 		ahead := 0
 		for effects := m.Begin(); len(effects) > 0; {
 			effect := effects[0]
 			effects = effects[1:]
 			if ask, ok := effect.(Ask); ok {
 				_, polls := ask.Command.(workercmd.ReadBackfill) // one for each new copy
-				if next := told[ask.Node]; next != nil && !polls {
+				if next := reported[ask.Node]; next != nil && !polls {
 					assert.Equal(t, next, ask.Command, "%v", chains)
 					ahead++
 				}
-				told[ask.Node] = ask.Next
+				reported[ask.Node] = ask.Next
 			}
 			switch effect.(type) {
 			case Ask, Commit:

@@ -69,8 +69,8 @@ func (m *Machine) repeat(consumer string) []Effect {
 	return []Effect{m.ask(consumer, r.command)}
 }
 
-// postponed reports whether a refused request is waiting to be repeated.
-func (w *waits) postponed() bool {
+// isPostponed reports whether a refused request is waiting to be repeated.
+func (w *waits) isPostponed() bool {
 	for _, refused := range w.refusals {
 		if _, open := w.open[refused.id]; open {
 			return true

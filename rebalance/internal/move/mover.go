@@ -10,7 +10,7 @@ import (
 )
 
 // Mover decides which moves of a bucket run together. The first failure ends them all, and is reported as the cause. Mover does
-// not wait for the moves under way to end, because the next epoch does.
+// not wait for the moves in progress to end, because the next epoch does.
 type Mover struct {
 	schedule *schedule.Schedule
 	limits   schedule.Limits
@@ -335,16 +335,16 @@ func (m *Mover) Pause(paused bool) []MoverEffect {
 	return m.next()
 }
 
-// Abort removes a move from the plan, or asks it to abort if it is under way: only the move knows whether its switch has begun.
+// Abort removes a move from the plan, or asks it to abort if it is in progress: only the move knows whether its switch has begun.
 func (m *Mover) Abort(caller int, vb uint16) []MoverEffect {
 	_, planned := m.plans[vb]
-	_, flies := m.inFlight[vb]
+	_, inFlight := m.inFlight[vb]
 	switch {
 	case m.over || m.stopping != nil:
 		return []MoverEffect{AnswerAbort{Caller: caller, Answer: MoverOver}}
 	case slices.Contains(m.aborted, vb):
 		return []MoverEffect{AnswerAbort{Caller: caller, Answer: MoveAborted}}
-	case flies:
+	case inFlight:
 		m.aborting[vb] = append(m.aborting[vb], caller)
 		return []MoverEffect{AbortMove{vb}}
 	case planned && m.schedule.Cancel(int(vb)):
@@ -366,7 +366,7 @@ func (m *Mover) answerAborting(vb uint16, answer AbortAnswer, cause error) (effe
 	return effects
 }
 
-// InFlight returns the plan of a move that is under way.
+// InFlight returns the plan of a move that is in progress.
 func (m *Mover) InFlight(vb uint16) (p Plan, ok bool) {
 	p, ok = m.inFlight[vb]
 	return p, ok
@@ -382,7 +382,7 @@ func (m *Mover) Blame(producer, consumer string, named []uint16) (p Plan, ok boo
 		named = slices.Sorted(maps.Keys(m.inFlight))
 	}
 	for _, vb := range named {
-		if plan, flies := m.inFlight[vb]; flies && plan.Uses(producer, consumer) {
+		if plan, inFlight := m.inFlight[vb]; inFlight && plan.Uses(producer, consumer) {
 			return plan, true
 		}
 	}
@@ -401,7 +401,7 @@ func (m *Mover) Carried(bytes uint64, now time.Time) {
 	if m.now = now; m.began.IsZero() {
 		m.began = now
 	}
-	m.bytes.measured(bytes, now)
+	m.bytes.recordTraffic(bytes, now)
 	if m.inSet { // its traffic says nothing about the size of the vbuckets that are left
 		m.bytes.afterSet, m.bytes.done, m.sizes = m.bytes.carried, 0, sizeSample{carried: m.bytes.carried}
 	}

@@ -44,8 +44,8 @@ func TestEveryMoveIsDoneOrAborted(t *testing.T) {
 		}
 		actions := p.actions()
 		actions["moved"] = func(t *rapid.T) {
-			vb, flies := p.take(t)
-			if !flies {
+			vb, inFlight := p.take(t)
+			if !inFlight {
 				return
 			}
 			asking = slices.DeleteFunc(asking, func(other uint16) bool { return other == vb })
@@ -133,7 +133,7 @@ func TestAbortingAQueuedMoveRemovesItFromThePlan(t *testing.T) {
 	assert.Equal(t, answers(6, MoverOver), m.Abort(6, 2))
 }
 
-// An abort that is under way when the rebalance ends is answered with the reason.
+// An abort that is in progress when the rebalance ends is answered with the reason.
 func TestAFailureSupersedesAnAbort(t *testing.T) {
 	m := begunMover(t)
 	m.Abort(1, 2)

@@ -73,7 +73,7 @@ func (p *moverModel) perform(effects []MoverEffect) {
 }
 
 // take removes one of the moves in flight, if there is any.
-func (p *moverModel) take(t *rapid.T) (vb uint16, flies bool) {
+func (p *moverModel) take(t *rapid.T) (vb uint16, inFlight bool) {
 	if len(p.inFlight) == 0 {
 		return 0, false
 	}
@@ -90,13 +90,13 @@ func (p *moverModel) actions() map[string]func(*rapid.T) {
 			p.perform(p.m.Pause(p.paused))
 		},
 		"backfilled": func(t *rapid.T) {
-			if vb, flies := p.take(t); flies {
+			if vb, inFlight := p.take(t); inFlight {
 				p.inFlight = append(p.inFlight, vb)
 				p.perform(p.m.BackfillDone(vb))
 			}
 		},
 		"moved": func(t *rapid.T) {
-			if vb, flies := p.take(t); flies {
+			if vb, inFlight := p.take(t); inFlight {
 				p.perform(p.m.Done(vb))
 			}
 		},

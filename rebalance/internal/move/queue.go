@@ -22,16 +22,16 @@ type queue struct {
 
 func newQueue(producer, consumer map[uint16]workercmd.Copy) *queue {
 	q := &queue{ends: map[uint16]uint64{}}
-	for vb, is := range consumer {
-		if active := producer[vb]; active.State == mcbp.VBucketActive && is.Persisted < active.HighSeqno {
+	for vb, vbCopy := range consumer {
+		if active := producer[vb]; active.State == mcbp.VBucketActive && vbCopy.Persisted < active.HighSeqno {
 			q.ends[vb] = active.HighSeqno
 		}
 	}
 	return q
 }
 
-// advanced reports whether the consumer has received or persisted more of the queue.
-func (q *queue) advanced(consumer map[uint16]workercmd.Copy) bool {
+// hasAdvanced reports whether the consumer has received or persisted more of the queue.
+func (q *queue) hasAdvanced(consumer map[uint16]workercmd.Copy) bool {
 	var done uint64
 	for vb, end := range q.ends {
 		done += min(consumer[vb].HighSeqno, end) + min(consumer[vb].Persisted, end)
@@ -62,7 +62,7 @@ func (m *Machine) CopiesRead(node string, copies map[uint16]workercmd.Copy) []Ef
 	case w.queues[node] == nil:
 		w.queues[node] = newQueue(w.produced, copies)
 	}
-	if w.queues[node].advanced(copies) {
+	if w.queues[node].hasAdvanced(copies) {
 		return []Effect{m.watchdog()}
 	}
 	return nil

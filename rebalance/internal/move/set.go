@@ -26,7 +26,7 @@ import (
 //	Commit                       one Commit for all that are ready
 //
 // So the safety argument of a single move holds, given two rules. A read is only answered from a
-// Query that was sent after it. And all readings and states of a node concern one load, which
+// Query that was sent after it. And all readings and states of a node concern one incarnation, which
 // admits clients.
 //
 // ApplyStates closes the streams that it doesn't list, so nothing else may move in the bucket
@@ -80,7 +80,7 @@ type setNode struct {
 	retain map[uint16]string
 	// restoring means that the node may be reopening a lost stream. ApplyStates would cancel that.
 	restoring bool
-	// polling means that a Query is under way, or the interval after one.
+	// polling means that a Query is in progress, or the interval after one.
 	polling  bool
 	interval time.Duration
 	// streamless is how long each new copy has been seen without its stream.
@@ -220,7 +220,7 @@ func (s *Set) flush() (effects []Effect) {
 // isBuilding reports whether any move has yet to reach its commit.
 func (s *Set) isBuilding() bool {
 	for _, m := range s.moves {
-		if !m.over && !m.aborted && !m.switching() {
+		if !m.over && !m.aborted && !m.isSwitching() {
 			return true
 		}
 	}

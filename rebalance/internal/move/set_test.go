@@ -23,7 +23,7 @@ import (
 //	answer id=N               a good answer, unless it has any of these:
 //	  error=TEXT | no_memory  the command fails for vbucket 1
 //	  timeout                 the command times out
-//	  load=ID | unadmitted    the load of a reading
+//	  load=ID | unadmitted    the incarnation of a reading
 //	  persisted=N complete=N  the copy of vbucket 1
 //	  no_stream=VB            a stream is wanted, but not up
 //	poll node=N | commit      a timer of the set fires

@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// byteLimit is a token bucket that may go into debt, because the size of a vbucket is not known beforehand and a move under way
+// byteLimit is a token bucket that may go into debt, because the size of a vbucket is not known beforehand and a move in progress
 // is not slowed down. It reserves the bytes that the running backfills are still expected to transfer. Backfills run one at a time until
 // the first has ended, because only then is there an estimate.
 type byteLimit struct {
@@ -28,7 +28,7 @@ func (l *byteLimit) set(rate int64, now time.Time) {
 	l.rate, l.at = rate, now
 }
 
-func (l *byteLimit) measured(carried uint64, now time.Time) {
+func (l *byteLimit) recordTraffic(carried uint64, now time.Time) {
 	grown := float64(max(carried, l.carried) - l.carried)
 	l.carried = max(carried, l.carried)
 	if l.rate == 0 {

@@ -13,14 +13,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// fillingMove is a move whose copy is being filled in the simulated time of [throttled].
+// fillingMove is a move whose copy is being filled in the simulated time of [throttleSim].
 type fillingMove struct {
 	vb   uint16
 	left uint64
 }
 
-// throttled plays a mover whose moves fill copies at the speed of a line, in simulated time.
-type throttled struct {
+// throttleSim plays a mover whose moves fill copies at the speed of a line, in simulated time.
+type throttleSim struct {
 	m       *Mover
 	now     time.Time
 	sizes   map[uint16]uint64
@@ -32,7 +32,7 @@ type throttled struct {
 	most    int
 }
 
-func (s *throttled) perform(effects []MoverEffect) {
+func (s *throttleSim) perform(effects []MoverEffect) {
 	for _, effect := range effects {
 		switch e := effect.(type) {
 		case Start:
@@ -47,7 +47,7 @@ func (s *throttled) perform(effects []MoverEffect) {
 }
 
 // pass advances the clock. The moves in flight share the link's bandwidth.
-func (s *throttled) pass(d time.Duration, line uint64) {
+func (s *throttleSim) pass(d time.Duration, line uint64) {
 	s.now = s.now.Add(d)
 	for budget := uint64(float64(line) * d.Seconds()); budget > 0 && len(s.filling) > 0; {
 		each := max(budget/uint64(len(s.filling)), 1)
@@ -70,7 +70,7 @@ func (s *throttled) pass(d time.Duration, line uint64) {
 }
 
 // collect tells the machine of the copies that are full.
-func (s *throttled) collect() (some bool) {
+func (s *throttleSim) collect() (some bool) {
 	for i := 0; i < len(s.filling); {
 		if s.filling[i].left > 0 {
 			i++
@@ -86,8 +86,8 @@ func (s *throttled) collect() (some bool) {
 	return some
 }
 
-func newThrottled(moves int, size func(vb int) uint64, limits schedule.Limits) *throttled {
-	s := &throttled{now: time.Unix(1_000_000, 0), sizes: map[uint16]uint64{}}
+func newThrottled(moves int, size func(vb int) uint64, limits schedule.Limits) *throttleSim {
+	s := &throttleSim{now: time.Unix(1_000_000, 0), sizes: map[uint16]uint64{}}
 	var plans []Plan
 	for vb := range moves {
 		plan, ok := NewPlan(uint16(vb), vbmap.Chain{"n0"}, vbmap.Chain{"n1"})

@@ -18,7 +18,7 @@ const (
 	VerifyData
 )
 
-// comparison compares the new copies with the active. Writes go on meanwhile, so digests only count if both were taken at the
+// comparison compares the new copies with the active. Writes continue meanwhile, so digests only count if both were taken at the
 // same seqno. If that never happens, it compares seqnos.
 type comparison struct {
 	// data means that digests are wanted.

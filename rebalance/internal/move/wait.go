@@ -47,7 +47,7 @@ func newWaits(s cluster.Step) waits {
 	}
 }
 
-func (w *waits) done() bool {
+func (w *waits) isDone() bool {
 	return len(w.open) == 0 && !slices.ContainsFunc(w.backfills, func(b *backfill) bool { return !b.done })
 }
 
@@ -96,8 +96,8 @@ func (w *waits) String() string {
 // probePause is the time between two probes.
 const probePause = 5 * time.Second
 
-// probed reports whether seqnos show the step's progress.
-func (w *waits) probed() bool {
+// usesProbes reports whether seqnos show the step's progress.
+func (w *waits) usesProbes() bool {
 	switch w.step {
 	case cluster.StepBackfill, cluster.StepPersist, cluster.StepBarrier, cluster.StepTakeover:
 		return true
@@ -105,8 +105,8 @@ func (w *waits) probed() bool {
 	return false
 }
 
-// probeAnswered handles the answer to a probe, and reports whether the node has made progress.
-func (w *waits) probeAnswered(id int, value any, err error) bool {
+// handleProbeAnswer handles the answer to a probe, and reports whether the node has made progress.
+func (w *waits) handleProbeAnswer(id int, value any, err error) bool {
 	node, probed := w.probes[id]
 	now, ok := value.(workercmd.Seqnos)
 	delete(w.probes, id)
@@ -132,7 +132,7 @@ func (w *waits) backfill(consumer string) *backfill {
 func (w *waits) missing() map[string]uint64 {
 	missing := map[string]uint64{}
 	for _, b := range w.backfills {
-		if b.counted() {
+		if b.hasCount() {
 			missing[b.consumer] = b.last.Items
 		}
 	}
@@ -163,8 +163,8 @@ func (b *backfill) next() time.Duration {
 	return b.pause
 }
 
-// counted reports whether the number of items is valid.
-func (b *backfill) counted() bool {
+// hasCount reports whether the number of items is valid.
+func (b *backfill) hasCount() bool {
 	return b.last.Status == "backfilling" || b.last.Status == "in-memory"
 }
 

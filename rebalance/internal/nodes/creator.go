@@ -22,7 +22,7 @@ import (
 )
 
 // A restarted engine has no buckets until they are created again. The vbuckets then have their states from disk, so some may be active
-// although another node has taken over. So creating a bucket does not let clients in. The janitor does that once it has checked the states.
+// although another node has taken over. So creating a bucket does not admit clients. The janitor does that once it has checked the states.
 
 // Creator creates buckets on nodes, with the settings in Configs.
 type Creator struct {
@@ -44,43 +44,43 @@ type Creator struct {
 }
 
 // CreateOnAll creates a bucket on several nodes at once. It waits for nodes that are still loading the bucket, unless another node fails.
-func (n *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
-	_, err := n.TryOnAll(ctx, nodes, config)
+func (c *Creator) CreateOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
+	_, err := c.TryOnAll(ctx, nodes, config)
 	return err
 }
 
 // UndoCreate cleans up after a failed creation: it deletes the bucket from the nodes in made, so that the next attempt does not find it. A
 // bucket that is in the store is kept.
-func (n *Creator) UndoCreate(ctx context.Context, made []string, bucket string) {
-	if _, err := n.buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
+func (c *Creator) UndoCreate(ctx context.Context, made []string, bucket string) {
+	if _, err := c.buckets.Get(ctx, bucket); !errors.Is(err, store.ErrNotFound) {
 		return
 	}
 	_, err := engineconn.OnNodes(made, "deleting the bucket", func(node string) (struct{}, error) {
-		return struct{}{}, n.deleteEmpty(ctx, bucket, node)
+		return struct{}{}, c.deleteEmpty(ctx, bucket, node)
 	})
-	n.logLeftover(bucket, err)
+	c.logLeftover(bucket, err)
 }
 
-// logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller goes on.
-func (n *Creator) logLeftover(bucket string, err error) {
+// logLeftover logs a failure to delete an empty bucket. The bucket does no harm, so the caller continues.
+func (c *Creator) logLeftover(bucket string, err error) {
 	if err != nil {
-		n.log.With("part", "nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
+		c.log.With("part", "nodes").Warn("empty_bucket_left", "bucket", bucket, "err", err)
 	}
 }
 
-func (n *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
-	return n.withLock(ctx, bucket, node, func(ctx context.Context) error {
-		return enginecmd.Exec(ctx, n.send, n.limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
+func (c *Creator) deleteEmpty(ctx context.Context, bucket, node string) error {
+	return c.withLock(ctx, bucket, node, func(ctx context.Context) error {
+		return enginecmd.Exec(ctx, c.send, c.limits.Query, node, bucket, enginecmd.DeleteEmpty{Bucket: bucket})
 	})
 }
 
 // TryOnAll is like [Creator.CreateOnAll], but also returns the nodes that did not have the bucket before.
-func (n *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) (made []string, err error) {
+func (c *Creator) TryOnAll(ctx context.Context, nodes []string, config cluster.BucketConfig) (made []string, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
 	_, err = engineconn.OnNodes(nodes, "creating the bucket", func(node string) (struct{}, error) {
-		isNew, err := n.createOn(ctx, node, config)
+		isNew, err := c.createOn(ctx, node, config)
 		if isNew {
 			mu.Lock()
 			made = append(made, node)
@@ -106,18 +106,18 @@ func stillLoading(e *cluster.NodeError) bool {
 
 // createOn creates a bucket on a node unless it exists, and returns when it has been loaded from disk. Documents that were flushed or
 // deleted with their bucket while the node was away are erased first.
-func (n *Creator) createOn(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
-	err = n.withLock(ctx, config.Name, node, func(ctx context.Context) (err error) {
-		made, err = n.create(ctx, node, config)
+func (c *Creator) createOn(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
+	err = c.withLock(ctx, config.Name, node, func(ctx context.Context) (err error) {
+		made, err = c.create(ctx, node, config)
 		return err
 	})
 	return made, err
 }
 
 // withLock calls f once no other attempt to create, change or delete the bucket on the node is running. The wait and f may each take as long as a warm-up.
-func (n *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
-	return n.warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
-		done, err := n.bucketLocks.Take(ctx, bucket, node)
+func (c *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx context.Context) error) error {
+	return c.warmups.Await(ctx, node, []string{bucket}, func(ctx context.Context) error {
+		done, err := c.bucketLocks.Take(ctx, bucket, node)
 		if err != nil {
 			return err
 		}
@@ -128,37 +128,37 @@ func (n *Creator) withLock(ctx context.Context, bucket, node string, f func(ctx 
 
 // create reports whether the bucket is new on the node. After an error, the bucket may or may not exist. The caller must hold the bucket's lock for the
 // node.
-func (n *Creator) create(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
-	if err := n.checkOwner(ctx, node, config.Name); err != nil {
+func (c *Creator) create(ctx context.Context, node string, config cluster.BucketConfig) (made bool, err error) {
+	if err := c.checkOwner(ctx, node, config.Name); err != nil {
 		return false, err
 	}
-	is, err := n.Open(ctx, n.send, node, config)
+	created, err := c.Open(ctx, c.send, node, config)
 	switch {
-	case is.State != "":
-		return !is.Found, &cluster.BucketStateError{Bucket: config.Name, State: is.State}
-	case err != nil || !is.Found:
-		return !is.Found, err
-	case is.VBuckets > 0 && is.VBuckets < config.VBuckets:
-		return false, &cluster.BucketSizeError{Bucket: config.Name, Has: is.VBuckets, Needed: config.VBuckets}
+	case created.State != "":
+		return !created.Found, &cluster.BucketStateError{Bucket: config.Name, State: created.State}
+	case err != nil || !created.Found:
+		return !created.Found, err
+	case created.VBuckets > 0 && created.VBuckets < config.VBuckets:
+		return false, &cluster.BucketSizeError{Bucket: config.Name, Has: created.VBuckets, Needed: config.VBuckets}
 	}
-	return false, n.checkPublisher(ctx, publish.Parse(is.Map, config.Name), node, config.Name)
+	return false, c.checkPublisher(ctx, publish.Parse(created.Map, config.Name), node, config.Name)
 }
 
 // CreateAgain is [Creator.LoadAgain] for callers that retry later. It doesn't wait for the end of a long warm-up.
-func (n *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, n.limits.Ready)
+func (c *Creator) CreateAgain(ctx context.Context, bucket, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, c.limits.Ready)
 	defer cancel()
-	return n.LoadAgain(ctx, bucket, node)
+	return c.LoadAgain(ctx, bucket, node)
 }
 
 // LoadAgain recreates a bucket on a node that has lost it, and returns when the copies have been loaded from the node's disk.
-func (n *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
-	return n.withLock(ctx, bucket, node, func(ctx context.Context) error {
-		config, err := n.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
+func (c *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
+	return c.withLock(ctx, bucket, node, func(ctx context.Context) error {
+		config, err := c.Config(ctx, bucket) // read under the lock, because the bucket may have been deleted while we waited
 		if err != nil {
 			return err
 		}
-		_, err = n.create(ctx, node, config)
+		_, err = c.create(ctx, node, config)
 		return err
 	})
 }
@@ -169,32 +169,32 @@ func (n *Creator) LoadAgain(ctx context.Context, bucket, node string) error {
 const oneWarmUpTaskPerShard = "warmup_backfill_task_shard_ratio=1.0;"
 
 // Open creates a bucket on a node with its collections and a complete warm-up, so that it is fit to serve clients.
-func (n *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
-	collections, err := n.collections(ctx, config.Name)
+func (c *Creator) Open(ctx context.Context, send enginecmd.Send, node string, config cluster.BucketConfig) (enginecmd.Created, error) {
+	collections, err := c.collections(ctx, config.Name)
 	if err != nil {
 		return enginecmd.Created{}, err
 	}
 	order := enginecmd.Create{Bucket: config.Name, Config: collections + EngineConfig(config)}
 	complete := order
 	complete.Config = oneWarmUpTaskPerShard + order.Config
-	is, err := enginecmd.CreateBucket(ctx, send, node, complete)
+	created, err := enginecmd.CreateBucket(ctx, send, node, complete)
 	if errors.Is(err, mcbp.StatusNotStored) { // engines 7.2 and older may refuse settings that they don't know
 		return enginecmd.CreateBucket(ctx, send, node, order)
 	}
-	return is, err
+	return created, err
 }
 
 // collections returns the parameter for CREATE_BUCKET that lists the bucket's collections. Engines from 8.0 on don't store the list on
 // disk, and older ones ignore ours.
-func (n *Creator) collections(ctx context.Context, bucket string) (string, error) {
-	doc, err := n.buckets.Get(ctx, bucket)
+func (c *Creator) collections(ctx context.Context, bucket string) (string, error) {
+	doc, err := c.buckets.Get(ctx, bucket)
 	if err != nil || len(doc.Collections) == 0 {
 		return "", catalog.IgnoreNotFound(err)
 	}
 	return "collection_manifest=" + base64.RawURLEncoding.EncodeToString(doc.Collections) + ";", nil
 }
 
-// EngineConfig returns the parameters for CREATE_BUCKET. Clients are let in later, once the vbuckets exist.
+// EngineConfig returns the parameters for CREATE_BUCKET. Clients are admitted later, once the vbuckets exist.
 func EngineConfig(b cluster.BucketConfig) string {
 	directory := kv.EscapeConfig(b.Directory + "/" + b.Name)
 	// By default, engines refuse durable writes with three replicas, and that can't be changed later. Engines from 7.6 on also send ten
@@ -217,24 +217,24 @@ func purgeInterval(b cluster.BucketConfig) string {
 
 // SetQuota sets the bucket's memory quota on a node. It reads the quota while it holds the bucket's lock for the node, so that an older quota never
 // overwrites a newer one.
-func (n *Creator) SetQuota(ctx context.Context, bucket, node string) error {
-	ctx, cancel := context.WithTimeout(ctx, n.limits.Query)
+func (c *Creator) SetQuota(ctx context.Context, bucket, node string) error {
+	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
-	done, err := n.bucketLocks.Take(ctx, bucket, node)
+	done, err := c.bucketLocks.Take(ctx, bucket, node)
 	if err != nil {
 		return err
 	}
 	defer done()
-	config, err := n.Config(ctx, bucket)
+	config, err := c.Config(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	return enginecmd.Exec(ctx, n.send, n.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
+	return enginecmd.Exec(ctx, c.send, c.limits.Query, node, bucket, enginecmd.SetQuota{Bytes: config.QuotaBytes})
 }
 
 // QuotaOn returns a bucket's quota on a node, 0 if the node doesn't say.
-func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
-	stats, err := StatsOn(ctx, n.send, n.limits.Query, node, bucket, "")
+func (c *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64, err error) {
+	stats, err := StatsOn(ctx, c.send, c.limits.Query, node, bucket, "")
 	quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
 	if engineconn.NotOffered(err) {
 		err = nil
@@ -243,10 +243,10 @@ func (n *Creator) QuotaOn(ctx context.Context, node, bucket string) (quota int64
 }
 
 // Used reports whether any vbucket of a bucket on a node has ever had a document.
-func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
-	copies, err := enginecmd.Ask(ctx, n.send, n.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
-	for _, is := range copies {
-		if is.HighSeqno > 0 {
+func (c *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
+	copies, err := enginecmd.Ask(ctx, c.send, c.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+	for _, info := range copies {
+		if info.HighSeqno > 0 {
 			return true, err
 		}
 	}
@@ -254,13 +254,13 @@ func (n *Creator) Used(ctx context.Context, node, bucket string) (bool, error) {
 }
 
 // checkOwner refuses a node that the guard does not allow, before anything is changed there.
-func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
-	err := n.guard.Pass(ctx, create, bucket, node)
+func (c *Creator) checkOwner(ctx context.Context, node, bucket string) error {
+	err := c.guard.Pass(ctx, create, bucket, node)
 	taken, ok := errors.AsType[*cluster.NodeTakenError](err)
 	if !ok {
 		return err
 	}
-	text, _ := enginecmd.Ask(ctx, n.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map
+	text, _ := enginecmd.Ask(ctx, c.send, 0, node, bucket, enginecmd.ReadMap{}) // the bucket may have no map
 	if m := publish.Parse(text, bucket); m.UUID != "" {
 		return &cluster.BucketTakenError{Bucket: bucket, Node: node, UUID: m.UUID, Cluster: taken.Cluster, Taken: taken}
 	}
@@ -269,12 +269,12 @@ func (n *Creator) checkOwner(ctx context.Context, node, bucket string) error {
 
 // checkPublisher refuses an existing bucket whose map has another UUID: one published by a manager that gives engines no identity, or by
 // the node itself. A bucket left by our own earlier attempt has no map.
-func (n *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
+func (c *Creator) checkPublisher(ctx context.Context, published publish.Published, node, bucket string) error {
 	uuid := published.UUID
 	if uuid == "" {
 		return nil
 	}
-	doc, err := n.buckets.Get(ctx, bucket)
+	doc, err := c.buckets.Get(ctx, bucket)
 	if catalog.IgnoreNotFound(err) != nil {
 		return err
 	}

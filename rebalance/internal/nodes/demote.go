@@ -24,7 +24,7 @@ import (
 )
 
 // A failed-over node may still be running with active copies. It is in no current map, but clients with an old map would still use it. So
-// its copies are set to dead, once before another copy becomes active and later whenever the node answers. Then clients are let in, so that
+// its copies are set to dead, once before another copy becomes active and later whenever the node answers. Then clients are admitted, so that
 // NOT_MY_VBUCKET makes them fetch the new map; after a temporary failure they would only retry. Nothing else is changed: the node keeps its
 // data, and a bucket lost in a restart is not created again.
 
@@ -116,15 +116,15 @@ func (d *Demoter) Quiesce(
 	if err := d.guard.Pass(ctx, quiesce, bucket, node); err != nil {
 		return nil, err
 	}
-	is, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
-	if err != nil || !is.Admitted {
+	result, err := enginecmd.Ask(ctx, d.send, 0, node, bucket, enginecmd.Shut{})
+	if err != nil || !result.Admitted {
 		return nil, err
 	}
-	block := &workercmd.Block{Load: is.Load, UUIDs: make(map[uint16]uint64, len(is.Copies))}
-	for vb, info := range is.Copies { // from the first reading, because a later one might be from after a restart
+	block := &workercmd.Block{Load: result.Load, UUIDs: make(map[uint16]uint64, len(result.Copies))}
+	for vb, info := range result.Copies { // from the first reading, because a later one might be from after a restart
 		block.UUIDs[vb] = info.UUID
 	}
-	for copies := is.Copies; ; {
+	for copies := result.Copies; ; {
 		if err != nil || copies != nil && enough(ctx, copies) {
 			return block, err
 		}
@@ -135,7 +135,7 @@ func (d *Demoter) Quiesce(
 	}
 }
 
-// Admit lets clients in again after Quiesce, unless they could write to copies that have been replaced, or the engine has restarted.
+// Admit admits clients again after Quiesce, unless they could write to copies that have been replaced, or the engine has restarted.
 func (d *Demoter) Admit(ctx context.Context, bucket, node string, block workercmd.Block) error {
 	doc, err := d.buckets.Get(ctx, bucket)
 	if err != nil {
@@ -173,8 +173,8 @@ func (d *Demoter) DemoteBeforeAddBack(ctx context.Context, name string, docs []s
 // run, because they let no clients in when they start.
 func (d *Demoter) DemoteFailedOver(ctx context.Context, silent bool) {
 	nodes := slices.DeleteFunc(settings.NamesOf(d.members.FailedOver()), func(node string) bool {
-		is := d.health.Node(node)
-		return is.Problem == cluster.NodeRefused || is.Silent() != silent
+		nodeHealth := d.health.Node(node)
+		return nodeHealth.Problem == cluster.NodeRefused || nodeHealth.Silent() != silent
 	})
 	if len(nodes) == 0 {
 		return

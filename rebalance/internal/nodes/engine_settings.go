@@ -30,9 +30,9 @@ func (r Running) hasKindOf(config cluster.BucketConfig) bool {
 }
 
 // KeepSettings returns the complete settings for a new bucket that some nodes may have already.
-func (n *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
+func (c *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluster.BucketConfig) (cluster.BucketConfig, error) {
 	running, err := engineconn.OnNodes(nodes, "asking for the settings", func(node string) (Running, error) {
-		engine, err := RunningOn(ctx, n.send, n.limits.Query, node, asked.Name)
+		engine, err := RunningOn(ctx, c.send, c.limits.Query, node, asked.Name)
 		if engineconn.WithoutBucket(err) { // the engine has just restarted
 			err = nil
 		}
@@ -50,7 +50,7 @@ func (n *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 		if !settings.LowersMaxTTL(theirs.BucketSettings, config.BucketSettings) {
 			continue
 		}
-		if used, err := n.Used(ctx, node, config.Name); err != nil || used {
+		if used, err := c.Used(ctx, node, config.Name); err != nil || used {
 			return asked, cmp.Or(err, fmt.Errorf("%w: %s has documents in bucket %q, with max_ttl %s: create it with that value, and then edit it",
 				cluster.ErrInvalidSetting, node, config.Name, theirs.MaxTTL))
 		}
@@ -59,16 +59,16 @@ func (n *Creator) KeepSettings(ctx context.Context, nodes []string, asked cluste
 }
 
 // learn stores the settings that the store lacks, once all servers have reported them.
-func (n *Creator) learn(ctx context.Context, bucket, node string) error {
-	stored, err := n.Config(ctx, bucket)
+func (c *Creator) learn(ctx context.Context, bucket, node string) error {
+	stored, err := c.Config(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	doc, err := n.buckets.Look(ctx, bucket)
+	doc, err := c.buckets.Look(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	running := n.reported.on(bucket, doc.Servers)
+	running := c.reported.on(bucket, doc.Servers)
 	steps := []func(cluster.BucketConfig) cluster.BucketConfig{ // two, because an older standby only prevents the second
 		func(b cluster.BucketConfig) cluster.BucketConfig { return learnKind(running, len(doc.Servers), b) },
 		func(b cluster.BucketConfig) cluster.BucketConfig {
@@ -82,10 +82,10 @@ func (n *Creator) learn(ctx context.Context, bucket, node string) error {
 		if step(stored) == stored {
 			continue
 		}
-		if err := n.guard.Pass(ctx, restoreQuota, bucket, node); err != nil { // an outdated store may know another bucket by this name
+		if err := c.guard.Pass(ctx, restoreQuota, bucket, node); err != nil { // an outdated store may know another bucket by this name
 			return err
 		}
-		err := n.Change(ctx, bucket, func(config *StoredConfig) {
+		err := c.Change(ctx, bucket, func(config *StoredConfig) {
 			if config.Deleted == "" {
 				config.BucketConfig = step(config.BucketConfig)
 				stored = config.BucketConfig
@@ -99,25 +99,25 @@ func (n *Creator) learn(ctx context.Context, bucket, node string) error {
 }
 
 // CheckChoice is [settings.CheckChoice] for the servers that are connected.
-func (n *Creator) CheckChoice(before, after cluster.BucketConfig, servers []string) error {
-	return settings.CheckChoice(before, after, ReportsOf(n.reported.on(after.Name, servers), after))
+func (c *Creator) CheckChoice(before, after cluster.BucketConfig, servers []string) error {
+	return settings.CheckChoice(before, after, ReportsOf(c.reported.on(after.Name, servers), after))
 }
 
 // Correct gives a node the stored settings, except for the quota. edited has those that have just been
 // changed. Like [Creator.SetQuota], it reads the store while it holds the bucket's lock for the node.
-func (n *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
-	ctx, cancel := context.WithTimeout(ctx, n.limits.Query)
+func (c *Creator) Correct(ctx context.Context, bucket, node string, edited cluster.BucketSettings) error {
+	ctx, cancel := context.WithTimeout(ctx, c.limits.Query)
 	defer cancel()
-	done, err := n.bucketLocks.Take(ctx, bucket, node)
+	done, err := c.bucketLocks.Take(ctx, bucket, node)
 	if err != nil {
 		return err
 	}
 	defer done()
-	config, err := n.Config(ctx, bucket)
+	config, err := c.Config(ctx, bucket)
 	if err != nil {
 		return err
 	}
-	engine, err := RunningOn(ctx, n.send, 0, node, bucket)
+	engine, err := RunningOn(ctx, c.send, 0, node, bucket)
 	if err != nil || !engine.hasKindOf(config) {
 		return err
 	}
@@ -125,42 +125,42 @@ func (n *Creator) Correct(ctx context.Context, bucket, node string, edited clust
 	corrections := settings.Corrections(config, engine.stats, edited)
 	for _, s := range corrections {
 		key, value := s.Parameter(config)
-		refusal = cmp.Or(refusal, enginecmd.Exec(ctx, n.send, 0, node, bucket, enginecmd.SetParam{Key: key, Value: value}))
+		refusal = cmp.Or(refusal, enginecmd.Exec(ctx, c.send, 0, node, bucket, enginecmd.SetParam{Key: key, Value: value}))
 	}
 	if len(corrections) > 0 {
-		engine, err = RunningOn(ctx, n.send, 0, node, bucket)
+		engine, err = RunningOn(ctx, c.send, 0, node, bucket)
 	}
 	if err == nil {
-		n.reported.visit(bucketOn{bucket, node}, func(r *report) { r.Running, r.failure = engine, refusal })
+		c.reported.visit(bucketOn{bucket, node}, func(r *report) { r.Running, r.failure = engine, refusal })
 	}
 	return cmp.Or(refusal, err)
 }
 
 // correctIfNeeded corrects an engine that has reported other settings than the store has.
-func (n *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Running) error {
-	config, err := n.Config(ctx, at.bucket)
+func (c *Creator) correctIfNeeded(ctx context.Context, at bucketOn, engine Running) error {
+	config, err := c.Config(ctx, at.bucket)
 	if err != nil || !engine.hasKindOf(config) || len(settings.Corrections(config, engine.stats, cluster.BucketSettings{})) == 0 {
 		return err
 	}
-	if err := n.guard.Pass(ctx, restoreQuota, at.bucket, at.node); err != nil { // an adoption will read the engine's settings
+	if err := c.guard.Pass(ctx, restoreQuota, at.bucket, at.node); err != nil { // an adoption will read the engine's settings
 		return err
 	}
-	if err := n.Correct(ctx, at.bucket, at.node, cluster.BucketSettings{}); err != nil {
+	if err := c.Correct(ctx, at.bucket, at.node, cluster.BucketSettings{}); err != nil {
 		return err
 	}
-	n.log.With("part", "watcher", "bucket", at.bucket, "node", at.node).Warn("settings_corrected")
+	c.log.With("part", "watcher", "bucket", at.bucket, "node", at.node).Warn("settings_corrected")
 	return nil
 }
 
 // Join creates a bucket on nodes that are about to get copies. A node that has kept the bucket may
 // have missed edits, and is corrected first: an old maximum TTL would apply to all that it receives.
-func (n *Creator) Join(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
-	made, err := n.TryOnAll(ctx, nodes, config)
+func (c *Creator) Join(ctx context.Context, nodes []string, config cluster.BucketConfig) error {
+	made, err := c.TryOnAll(ctx, nodes, config)
 	if err != nil {
 		return err
 	}
 	_, err = engineconn.OnNodes(lists.Exclude(nodes, made...), "correcting the settings", func(node string) (struct{}, error) {
-		return struct{}{}, n.Correct(ctx, config.Name, node, cluster.BucketSettings{})
+		return struct{}{}, c.Correct(ctx, config.Name, node, cluster.BucketSettings{})
 	})
 	return err
 }

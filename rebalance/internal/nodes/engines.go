@@ -74,19 +74,19 @@ type SeenEngine struct {
 }
 
 // Forget drops the last answer of a former member and closes its connections.
-func (g *Engines) Forget(name string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	delete(g.seen, name)
-	g.hangUp(name)
+func (e *Engines) Forget(name string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	delete(e.seen, name)
+	e.hangUp(name)
 }
 
 // Readdress calls save, which changes the addresses of nodes, and then forgets their old engines. No
 // list is edited meanwhile: an identity that was read at an old address would be written at the new
 // one, and two engines would share it.
-func (g *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
+func (e *Engines) Readdress(ctx context.Context, nodes []string, save func() error) error {
 	for _, node := range slices.Compact(slices.Sorted(slices.Values(nodes))) {
-		unlock, err := g.listLocks.Take(ctx, publish.NodeList, node)
+		unlock, err := e.listLocks.Take(ctx, publish.NodeList, node)
 		if err != nil {
 			return err
 		}
@@ -96,125 +96,125 @@ func (g *Engines) Readdress(ctx context.Context, nodes []string, save func() err
 		return err
 	}
 	for _, node := range nodes {
-		g.Forget(node)
+		e.Forget(node)
 	}
 	return nil
 }
 
 // LastSeen returns the last answer from a node's engine.
-func (g *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	seen, ok := g.seen[node.Name]
+func (e *Engines) LastSeen(node cluster.Node) (SeenEngine, bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	seen, ok := e.seen[node.Name]
 	return seen, ok && seen.addr == node.Addr
 }
 
 // verify identifies an engine that may have restarted, and returns an error if it is not exclusively ours.
-func (g *Engines) verify(ctx context.Context, name string) error {
-	node, err := g.members.Require(name)
+func (e *Engines) verify(ctx context.Context, name string) error {
+	node, err := e.members.Require(name)
 	if err != nil {
 		return err
 	}
-	if _, err := g.Identify(ctx, node); err != nil {
+	if _, err := e.Identify(ctx, node); err != nil {
 		return err
 	}
-	return g.problem(name)
+	return e.problem(name)
 }
 
 // IdentifyAll asks all members' engines for their identity, and gives one to those without.
-func (g *Engines) IdentifyAll(ctx context.Context, except ...string) {
-	given := g.identifyEach(ctx, slices.DeleteFunc(g.members.All(), func(n cluster.Node) bool { return slices.Contains(except, n.Name) }))
-	g.identifyEach(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
+func (e *Engines) IdentifyAll(ctx context.Context, except ...string) {
+	given := e.identifyEach(ctx, slices.DeleteFunc(e.members.All(), func(n cluster.Node) bool { return slices.Contains(except, n.Name) }))
+	e.identifyEach(ctx, given) // if two names lead to one engine, it was given two identities and kept the last
 }
 
 // identifyEach asks several engines at once, and returns those that were given an identity.
-func (g *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []cluster.Node {
+func (e *Engines) identifyEach(ctx context.Context, nodes []cluster.Node) []cluster.Node {
 	names := settings.NamesOf(nodes)
-	given, _ := engineconn.Each(names, func(name string) (bool, error) { return g.Identify(ctx, nodes[slices.Index(names, name)]) })
+	given, _ := engineconn.Each(names, func(name string) (bool, error) { return e.Identify(ctx, nodes[slices.Index(names, name)]) })
 	return slices.DeleteFunc(slices.Clone(nodes), func(node cluster.Node) bool { return !given[node.Name] })
 }
 
 // Identify asks one engine for its identity, and records the answer for [Engines.problem]. given means that the engine had none, and has got one. It
 // returns an error if the engine did not answer.
-func (g *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
-	return g.identify(ctx, node, false)
+func (e *Engines) Identify(ctx context.Context, node cluster.Node) (given bool, err error) {
+	return e.identify(ctx, node, false)
 }
 
 // identify is Identify, but with claim it also takes over an engine from another cluster.
-func (g *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
-	err = g.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
+func (e *Engines) identify(ctx context.Context, node cluster.Node, claim bool) (given bool, err error) {
+	err = e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
 		seen := SeenEngine{addr: node.Addr, Engine: list.Engine, Listed: list.IsPublished(), standalone: list.Standalone}
 		if !claim { // a claimed engine keeps its engine ID
-			seen.Taken = g.foreign(node.Name, list.Identity)
+			seen.Taken = e.checkNotForeign(node.Name, list.Identity)
 		}
 		if seen.Taken == nil && !list.Refused {
-			mine := g.Identity.Load()
-			isNew, err := list.Introduce(ctx, publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}, g.nodeList)
+			mine := e.Identity.Load()
+			isNew, err := list.Introduce(ctx, publish.Identity{ClusterUUID: mine.UUID, ClusterName: mine.Name, Engine: NewUUID()}, e.nodeList)
 			if err != nil {
 				return err
 			}
 			given, seen.Engine = isNew, list.Engine
 		}
-		g.mu.Lock()
-		defer g.mu.Unlock()
-		g.seen[node.Name] = seen
+		e.mu.Lock()
+		defer e.mu.Unlock()
+		e.seen[node.Name] = seen
 		return nil
 	})
 	return given, err
 }
 
 // editList reads an engine's list of nodes, which has its identity, and calls edit while it holds the lock for that list.
-func (g *Engines) editList(ctx context.Context, node string, edit func(context.Context, *publish.List) error) error {
+func (e *Engines) editList(ctx context.Context, node string, edit func(context.Context, *publish.List) error) error {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
-	done, err := g.listLocks.Take(ctx, publish.NodeList, node)
+	done, err := e.listLocks.Take(ctx, publish.NodeList, node)
 	if err != nil {
 		return err
 	}
 	defer done()
-	list, err := publish.ReadList(ctx, g.send, node)
+	list, err := publish.ReadList(ctx, e.send, node)
 	if err != nil {
 		return err
 	}
 	return edit(ctx, &list)
 }
 
-// foreign returns an error if an identity is another cluster's.
-func (g *Engines) foreign(node string, is publish.Identity) *cluster.NodeTakenError {
-	mine := g.Identity.Load()
-	former := slices.Contains(mine.Former, is.ClusterUUID) && slices.Contains(mine.FormerNodes, node)
-	if is.ClusterUUID == "" || is.ClusterUUID == mine.UUID || former {
+// checkNotForeign returns an error if an identity is another cluster's.
+func (e *Engines) checkNotForeign(node string, identity publish.Identity) *cluster.NodeTakenError {
+	mine := e.Identity.Load()
+	former := slices.Contains(mine.Former, identity.ClusterUUID) && slices.Contains(mine.FormerNodes, node)
+	if identity.ClusterUUID == "" || identity.ClusterUUID == mine.UUID || former {
 		return nil
 	}
-	return &cluster.NodeTakenError{Node: node, Cluster: is.ClusterName, UUID: is.ClusterUUID}
+	return &cluster.NodeTakenError{Node: node, Cluster: identity.ClusterName, UUID: identity.ClusterUUID}
 }
 
 // problem returns why a member's engine is not exclusively ours: a *[cluster.NodeTakenError], a *[cluster.TwoNamesError], or
 // errNotIdentified if it has not answered yet.
-func (g *Engines) problem(name string) error {
-	node, err := g.members.Require(name)
+func (e *Engines) problem(name string) error {
+	node, err := e.members.Require(name)
 	if err != nil {
 		return err
 	}
-	seen, ok := g.LastSeen(node)
+	seen, ok := e.LastSeen(node)
 	switch {
 	case !ok:
 		return errNotIdentified
 	case seen.Taken != nil:
 		return seen.Taken
 	}
-	if names := g.NamesOf(seen.Engine); len(names) > 1 {
+	if names := e.NamesOf(seen.Engine); len(names) > 1 {
 		return &cluster.TwoNamesError{Nodes: names}
 	}
 	return nil
 }
 
 // StandaloneBuckets lists the buckets that these nodes have served without a manager since they started, sorted.
-func (g *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
+func (e *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	for _, node := range nodes {
-		if seen := g.seen[node]; seen.Taken == nil {
+		if seen := e.seen[node]; seen.Taken == nil {
 			buckets = append(buckets, seen.standalone...)
 		}
 	}
@@ -223,12 +223,12 @@ func (g *Engines) StandaloneBuckets(nodes ...string) (buckets []string) {
 }
 
 // NamesOf lists the members whose addresses lead to this engine, failed-over ones last.
-func (g *Engines) NamesOf(engine string) (names []string) {
+func (e *Engines) NamesOf(engine string) (names []string) {
 	if engine == "" {
 		return nil
 	}
-	for _, node := range slices.Concat(g.members.ByMembership()) {
-		if seen, ok := g.LastSeen(node); ok && seen.Engine == engine {
+	for _, node := range slices.Concat(e.members.ByMembership()) {
+		if seen, ok := e.LastSeen(node); ok && seen.Engine == engine {
 			names = append(names, node.Name)
 		}
 	}
@@ -237,33 +237,33 @@ func (g *Engines) NamesOf(engine string) (names []string) {
 
 // Release removes our identity from the engine of a node that is being removed, so that another cluster can use it. If the
 // engine does not answer, it keeps the identity until it restarts.
-func (g *Engines) Release(ctx context.Context, node cluster.Node) {
-	err := g.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
-		if list.Engine != "" && g.foreign(node.Name, list.Identity) == nil {
+func (e *Engines) Release(ctx context.Context, node cluster.Node) {
+	err := e.editList(ctx, node.Name, func(ctx context.Context, list *publish.List) error {
+		if list.Engine != "" && e.checkNotForeign(node.Name, list.Identity) == nil {
 			return list.ClearIdentity(ctx)
 		}
 		return nil
 	})
 	if err != nil {
-		g.log.With("part", "orchestrator").Info("node_keeps_identity", "node", node.Name, "err", err)
+		e.log.With("part", "orchestrator").Info("node_keeps_identity", "node", node.Name, "err", err)
 	}
 }
 
 // Load reads the cluster's identity from the store, or creates it.
-func (g *Engines) Load(ctx context.Context) error {
+func (e *Engines) Load(ctx context.Context) error {
 	for {
-		is := knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID()}}
-		revision, err := catalog.ReadJSON(ctx, g.store, identityKey, &is)
+		known := knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID()}}
+		revision, err := catalog.ReadJSON(ctx, e.store, identityKey, &known)
 		if err = catalog.IgnoreNotFound(err); err != nil {
 			return err
 		}
-		was := is.Name
-		is.Name = cmp.Or(g.name, was, "cluster-"+is.UUID[:min(8, len(is.UUID))])
-		if revision == 0 || is.Name != was {
-			_, err = catalog.WriteJSON(ctx, g.store, identityKey, is, revision)
+		was := known.Name
+		known.Name = cmp.Or(e.name, was, "cluster-"+known.UUID[:min(8, len(known.UUID))])
+		if revision == 0 || known.Name != was {
+			_, err = catalog.WriteJSON(ctx, e.store, identityKey, known, revision)
 		}
 		if err == nil {
-			g.Identity.Store(&is)
+			e.Identity.Store(&known)
 		}
 		if !errors.Is(err, store.ErrConflict) {
 			return err
@@ -273,34 +273,34 @@ func (g *Engines) Load(ctx context.Context) error {
 
 // Claim takes over the members' engines under a new cluster UUID. Any other manager that uses them, even one with a copy of our store, then
 // sees that they no longer belong to it and leaves them alone.
-func (g *Engines) Claim(ctx context.Context, except []string) error {
-	_, revision, err := g.store.Get(ctx, identityKey)
+func (e *Engines) Claim(ctx context.Context, except []string) error {
+	_, revision, err := e.store.Get(ctx, identityKey)
 	if err != nil {
 		return err
 	}
-	members := settings.NamesOf(g.members.All())
+	members := settings.NamesOf(e.members.All())
 	nodes := lists.Exclude(members, except...)
-	was := g.Identity.Load()
-	is := knownIdentity{
+	was := e.Identity.Load()
+	known := knownIdentity{
 		ClusterIdentity: cluster.ClusterIdentity{UUID: NewUUID(), Name: was.Name},
 		Former:          lists.Union(was.Former, []string{was.UUID}), FormerNodes: members,
 	}
 	for _, name := range nodes {
-		err := g.problem(name)
+		err := e.problem(name)
 		if errors.Is(err, errNotIdentified) {
-			err = g.verify(ctx, name)
+			err = e.verify(ctx, name)
 		}
 		if taken, ok := errors.AsType[*cluster.NodeTakenError](err); ok {
-			is.Former = lists.Union(is.Former, []string{taken.UUID})
+			known.Former = lists.Union(known.Former, []string{taken.UUID})
 		}
 	}
-	if _, err := catalog.WriteJSON(ctx, g.store, identityKey, is, revision); err != nil {
+	if _, err := catalog.WriteJSON(ctx, e.store, identityKey, known, revision); err != nil {
 		return err
 	}
-	g.Identity.Store(&is)
+	e.Identity.Store(&known)
 	_, err = engineconn.OnNodes(nodes, "taking the node", func(name string) (bool, error) {
-		node, _ := g.members.Get(name)
-		return g.identify(ctx, node, true)
+		node, _ := e.members.Get(name)
+		return e.identify(ctx, node, true)
 	})
 	return err
 }
@@ -309,36 +309,36 @@ func (g *Engines) Claim(ctx context.Context, except []string) error {
 const takeOverInterval = 100 * time.Millisecond
 
 // TakeOverAgents moves the members' remote agents from other clusters to ours. Until then they refuse our requests, so we can't see what their nodes have.
-func (g *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
+func (e *Engines) TakeOverAgents(ctx context.Context, nodes []string) {
 	var all sync.WaitGroup
 	for _, name := range nodes {
-		all.Go(func() { g.takeOverAgent(ctx, name) })
+		all.Go(func() { e.takeOverAgent(ctx, name) })
 	}
 	all.Wait()
 }
 
-func (g *Engines) takeOverAgent(ctx context.Context, name string) {
+func (e *Engines) takeOverAgent(ctx context.Context, name string) {
 	ctx, cancel := context.WithTimeout(ctx, IdentifyTimeout)
 	defer cancel()
 	for again := true; again; again = pause(ctx, takeOverInterval) {
-		taken, isTaken := errors.AsType[*cluster.NodeTakenError](g.verify(ctx, name))
-		if _, remote := g.members.AgentOf(name); !remote || !isTaken || taken.Cluster != "" {
+		taken, isTaken := errors.AsType[*cluster.NodeTakenError](e.verify(ctx, name))
+		if _, remote := e.members.AgentOf(name); !remote || !isTaken || taken.Cluster != "" {
 			return
 		}
-		g.mu.Lock()
-		g.leaving[name] = taken.UUID
-		g.mu.Unlock()
+		e.mu.Lock()
+		e.leaving[name] = taken.UUID
+		e.mu.Unlock()
 	}
 }
 
 // Former returns the clusters that a node was taken over from. Its agent may still belong to one of them.
-func (g *Engines) Former(node string) (clusters []string) {
-	if mine := g.Identity.Load(); slices.Contains(mine.FormerNodes, node) {
+func (e *Engines) Former(node string) (clusters []string) {
+	if mine := e.Identity.Load(); slices.Contains(mine.FormerNodes, node) {
 		clusters = slices.Clone(mine.Former)
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if last := g.leaving[node]; last != "" {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if last := e.leaving[node]; last != "" {
 		clusters = lists.Union(clusters, []string{last})
 	}
 	return clusters
@@ -346,46 +346,46 @@ func (g *Engines) Former(node string) (clusters []string) {
 
 // CheckNew refuses a new node if its engine is already a member, or belongs to another cluster. If the engine does not answer, this is
 // checked later. also is a further check for nodes that pass.
-func (g *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
-	members := slices.Concat(g.members.ByMembership())
+func (e *Engines) CheckNew(ctx context.Context, node cluster.Node, also func(ctx context.Context, node cluster.Node) error) error {
+	members := slices.Concat(e.members.ByMembership())
 	for _, known := range members {
 		if known.Addr == node.Addr {
-			return g.SameEngineError(node, known.Name)
+			return e.SameEngineError(node, known.Name)
 		}
 	}
 	limited, cancel := context.WithTimeout(ctx, IdentifyTimeout/2)
 	defer cancel()
-	g.IdentifyAll(limited) // a member that has lost its identity would look like a new engine
-	defer g.members.Try(node, node.Name)()
-	if _, err := g.Identify(ctx, node); err != nil {
-		g.Forget(node.Name)
+	e.IdentifyAll(limited) // a member that has lost its identity would look like a new engine
+	defer e.members.Try(node, node.Name)()
+	if _, err := e.Identify(ctx, node); err != nil {
+		e.Forget(node.Name)
 		return nil // nodes can be added before they run
 	}
-	seen, _ := g.LastSeen(node)
+	seen, _ := e.LastSeen(node)
 	var err error
 	if seen.Taken != nil {
 		// A manager that has lost its store needs all nodes of the old cluster to adopt a bucket. Until then they are left alone.
 		if slices.ContainsFunc(members, func(known cluster.Node) bool {
-			is, ok := g.LastSeen(known)
-			return ok && is.Taken != nil && is.Taken.UUID == seen.Taken.UUID
+			engine, ok := e.LastSeen(known)
+			return ok && engine.Taken != nil && engine.Taken.UUID == seen.Taken.UUID
 		}) {
 			return nil
 		}
 		err = seen.Taken
-	} else if names := g.NamesOf(seen.Engine); len(names) > 0 {
-		err = g.SameEngineError(node, names[0])
+	} else if names := e.NamesOf(seen.Engine); len(names) > 0 {
+		err = e.SameEngineError(node, names[0])
 	} else if err = also(ctx, node); err != nil {
-		g.Release(ctx, node)
+		e.Release(ctx, node)
 	}
 	if err != nil {
-		g.Forget(node.Name)
+		e.Forget(node.Name)
 	}
 	return err
 }
 
 // SameEngineError returns the error for a node whose engine is already a member under another name.
-func (g *Engines) SameEngineError(node cluster.Node, member string) error {
-	known, _ := g.members.Member(member)
+func (e *Engines) SameEngineError(node cluster.Node, member string) error {
+	known, _ := e.members.Member(member)
 	return &cluster.SameEngineError{Node: node.Name, Member: known}
 }
 
@@ -406,9 +406,9 @@ var ErrForeignStore = errors.New("the store belongs to another cluster")
 //
 // Many clusters have a node "n0", so if the configuration and the store have different cluster names, only addresses count.
 func CheckOwner(ctx context.Context, s store.Store, name string, configured []cluster.Node) error {
-	var is knownIdentity
+	var known knownIdentity
 	var doc catalog.ClusterDocument
-	for key, into := range map[string]any{identityKey: &is, catalog.ClusterKey: &doc} {
+	for key, into := range map[string]any{identityKey: &known, catalog.ClusterKey: &doc} {
 		value, _, err := s.Get(ctx, key)
 		if err != nil && !errors.Is(err, store.ErrNotFound) {
 			return err
@@ -421,7 +421,7 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 	for _, m := range doc.Members {
 		stored = append(stored, m.Node)
 	}
-	if len(stored) == 0 || is.Name == "" || is.Name == name {
+	if len(stored) == 0 || known.Name == "" || known.Name == name {
 		return nil
 	}
 	for _, n := range configured {
@@ -431,5 +431,5 @@ func CheckOwner(ctx context.Context, s store.Store, name string, configured []cl
 	}
 	return fmt.Errorf("%w: that cluster is named %q and has nodes such as %s (%s), but the configuration has neither this name nor these nodes. "+
 		"Check the store's path or etcd prefix; if this is the right store, set `name: %[2]q` in the configuration",
-		ErrForeignStore, is.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
+		ErrForeignStore, known.Name, stored[len(stored)-1].Name, stored[len(stored)-1].Addr)
 }

@@ -15,20 +15,20 @@ import (
 // After an adoption, a member that was away still has the cluster's former UUID. On another node, the same UUID is that of
 // a cluster in use, such as the one whose store was copied.
 func TestAFormerUUIDIsAcceptedFromFormerMembersOnly(t *testing.T) {
-	g := &Engines{}
-	g.Identity.Store(&knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: "new"}, Former: []string{"old"}, FormerNodes: []string{"n2"}})
-	assert.Nil(t, g.foreign("n2", publish.Identity{ClusterUUID: "old"}))
-	assert.Nil(t, g.foreign("n9", publish.Identity{ClusterUUID: "new"}))
+	e := &Engines{}
+	e.Identity.Store(&knownIdentity{ClusterIdentity: cluster.ClusterIdentity{UUID: "new"}, Former: []string{"old"}, FormerNodes: []string{"n2"}})
+	assert.Nil(t, e.checkNotForeign("n2", publish.Identity{ClusterUUID: "old"}))
+	assert.Nil(t, e.checkNotForeign("n9", publish.Identity{ClusterUUID: "new"}))
 	assert.Equal(t, &cluster.NodeTakenError{Node: "n9", Cluster: "production", UUID: "old"},
-		g.foreign("n9", publish.Identity{ClusterUUID: "old", ClusterName: "production"}))
-	assert.NotNil(t, g.foreign("n2", publish.Identity{ClusterUUID: "another"}))
+		e.checkNotForeign("n9", publish.Identity{ClusterUUID: "old", ClusterName: "production"}))
+	assert.NotNil(t, e.checkNotForeign("n2", publish.Identity{ClusterUUID: "another"}))
 }
 
 // An engine with two names is refused, even by a failover.
 func TestANodeHasOneNameWhileItsMembershipChanges(t *testing.T) {
 	node := cluster.Node{Name: "n0", Addr: "n0:11210"}
 	members := catalog.NewMembers(cluster.Config{Nodes: []cluster.Node{node}})
-	g := &Engines{members: members, seen: map[string]SeenEngine{"n0": {addr: node.Addr, Engine: "e"}}}
+	e := &Engines{members: members, seen: map[string]SeenEngine{"n0": {addr: node.Addr, Engine: "e"}}}
 	var changing sync.WaitGroup
 	t.Cleanup(changing.Wait)
 	changing.Go(func() {
@@ -38,6 +38,6 @@ func TestANodeHasOneNameWhileItsMembershipChanges(t *testing.T) {
 		}
 	})
 	for range 50_000 {
-		require.Equal(t, []string{"n0"}, g.NamesOf("e"))
+		require.Equal(t, []string{"n0"}, e.NamesOf("e"))
 	}
 }

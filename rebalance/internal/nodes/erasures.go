@@ -14,26 +14,26 @@ import (
 // deletes them before they are used for anything else.
 
 // DropBucket removes a deleted bucket from the store, if it is still there.
-func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
+func (c *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 	for {
-		doc, err := n.buckets.Get(ctx, bucket)
+		doc, err := c.buckets.Get(ctx, bucket)
 		if errors.Is(err, store.ErrNotFound) || err == nil && doc.UUID != uuid {
 			break
 		}
 		if err == nil {
-			err = n.markDeleted(ctx, bucket, uuid)
+			err = c.markDeleted(ctx, bucket, uuid)
 		}
 		if err == nil {
-			err = n.buckets.Confirm(ctx, bucket)
+			err = c.buckets.Confirm(ctx, bucket)
 		}
 		if err == nil {
-			err = n.buckets.Delete(ctx, doc)
+			err = c.buckets.Delete(ctx, doc)
 		}
 		if err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}
-	n.deleted(bucket)
+	c.deleted(bucket)
 	return nil
 }
 
@@ -42,23 +42,23 @@ func (n *Creator) DropBucket(ctx context.Context, bucket, uuid string) error {
 var bucketRecords = []string{"balanced/", "diverged/", "gaps/"}
 
 // Sweep deletes the records of buckets that no longer exist. A failure is only logged, because the next deletion or start tries again.
-func (n *Creator) Sweep(ctx context.Context) {
+func (c *Creator) Sweep(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
-	if err := n.sweep(ctx); err != nil {
-		n.log.With("part", "nodes").Warn("records_left", "err", err)
+	if err := c.sweep(ctx); err != nil {
+		c.log.With("part", "nodes").Warn("records_left", "err", err)
 	}
 }
 
-func (n *Creator) sweep(ctx context.Context) error {
+func (c *Creator) sweep(ctx context.Context) error {
 	var records []store.Entry
 	for _, prefix := range bucketRecords {
-		some, err := n.store.List(ctx, prefix)
+		some, err := c.store.List(ctx, prefix)
 		if records = append(records, some...); err != nil {
 			return err
 		}
 	}
-	docs, err := n.buckets.List(ctx) // after the records, so that a new bucket keeps its records
+	docs, err := c.buckets.List(ctx) // after the records, so that a new bucket keeps its records
 	if err != nil {
 		return err
 	}
@@ -66,11 +66,11 @@ func (n *Creator) sweep(ctx context.Context) error {
 		if bucket := strings.Split(record.Key, "/")[1]; slices.ContainsFunc(docs, func(doc store.BucketDoc) bool { return doc.Name == bucket }) {
 			continue
 		}
-		if err := n.store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
+		if err := c.store.Delete(ctx, record.Key, record.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
 	}
-	return n.members.ForgetBackups(ctx, docs)
+	return c.members.ForgetBackups(ctx, docs)
 }
 
 // ResumeErasures loads the erasures that an earlier manager has not completed, and removes the buckets that it was deleting from the store.

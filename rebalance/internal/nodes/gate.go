@@ -102,8 +102,8 @@ const (
 	erasedUnderLock
 )
 
-// known is the information about a node, and about a bucket on it.
-type known struct {
+// nodeFacts is the information about a node, and about a bucket on it.
+type nodeFacts struct {
 	// down is why the node can't be expected to answer.
 	down error
 	// engine is why the KV engine is not exclusively ours, store why the store can't be trusted, left the outstanding erasure, and
@@ -133,27 +133,27 @@ const (
 )
 
 // gate returns nil if a node may be used, or why it must be left alone. If that can't be decided yet, next is what to do first.
-func gate(p Purpose, is known) (next step, err error) {
-	if p.up && is.down != nil {
-		return decided, is.down
+func gate(p Purpose, facts nodeFacts) (next step, err error) {
+	if p.up && facts.down != nil {
+		return decided, facts.down
 	}
-	switch err := is.engine.err; {
+	switch err := facts.engine.err; {
 	case p.engine == anyEngine:
-	case !is.engine.asked && (p.engine == ifStillOurs || p.engine == ifOurs && errors.Is(err, errNotIdentified)):
+	case !facts.engine.asked && (p.engine == ifStillOurs || p.engine == ifOurs && errors.Is(err, errNotIdentified)):
 		return askEngine, nil
-	case err != nil && (p.engine != unlessForeign || foreign(err, p.twoNames)):
+	case err != nil && (p.engine != unlessForeign || isForeign(err, p.twoNames)):
 		return decided, err
 	}
-	switch err := is.store.err; {
+	switch err := facts.store.err; {
 	case p.store == anyStore:
-	case err == nil && !is.store.asked:
+	case err == nil && !facts.store.asked:
 		return askNodes, nil
 	case err != nil && (p.store == ifConfirmed || newer(err)):
 		return decided, err
 	}
-	switch err := is.left.err; {
+	switch err := facts.left.err; {
 	case p.left == anyLeft, err == nil:
-	case p.left == unlessLeft, is.left.asked:
+	case p.left == unlessLeft, facts.left.asked:
 		return decided, err
 	default:
 		return eraseFirst, nil
@@ -161,14 +161,14 @@ func gate(p Purpose, is known) (next step, err error) {
 	switch {
 	case !p.stranger:
 		return decided, nil
-	case !is.stranger.asked:
+	case !facts.stranger.asked:
 		return lookForStranger, nil
 	}
-	return decided, is.stranger.err
+	return decided, facts.stranger.err
 }
 
-// foreign reports whether an engine is known to belong to another cluster, or also to another member unless twoNames allows that.
-func foreign(err error, twoNames bool) bool {
+// isForeign reports whether an engine is known to belong to another cluster, or also to another member unless twoNames allows that.
+func isForeign(err error, twoNames bool) bool {
 	var taken *cluster.NodeTakenError
 	var names *cluster.TwoNamesError
 	return errors.As(err, &taken) || !twoNames && errors.As(err, &names)

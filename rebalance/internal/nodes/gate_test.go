@@ -101,10 +101,10 @@ func table(p Purpose, known []answer) string {
 	return lines.String()
 }
 
-func outcome(p Purpose, is []answer) string {
-	next, err := gate(p, known{down: is[0].err, engine: is[1].fact, store: is[2].fact, left: is[3].fact, stranger: is[4].fact})
+func outcome(p Purpose, current []answer) string {
+	next, err := gate(p, nodeFacts{down: current[0].err, engine: current[1].fact, store: current[2].fact, left: current[3].fact, stranger: current[4].fact})
 	if err != nil {
-		i := slices.IndexFunc(is, func(a answer) bool { return a.err == err }) //nolint:errorlint // the very same
+		i := slices.IndexFunc(current, func(a answer) bool { return a.err == err }) //nolint:errorlint // the very same
 		return "leave it alone, because of: " + questions[i].name
 	}
 	return map[step]string{

@@ -13,12 +13,12 @@ import (
 
 // Guard decides whether a node may be used. All code that sends something to a node asks it first. Its methods may be called from any goroutine.
 type Guard struct {
-	health  *health.Monitor
-	engines *Engines
-	age     *StoreAge
-	eraser  *erase.Eraser
-	send    enginecmd.Send
-	limits  *cluster.Limits
+	health    *health.Monitor
+	engines   *Engines
+	staleness *Staleness
+	eraser    *erase.Eraser
+	send      enginecmd.Send
+	limits    *cluster.Limits
 }
 
 // Pass returns an error if a node must not be used for a purpose. It queries the nodes for any facts that it lacks. If node is empty, it checks all nodes of the
@@ -26,18 +26,18 @@ type Guard struct {
 //
 // It does not wait for nodes that stop responding: see [health.Monitor.While].
 func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error {
-	is := g.known(p, bucket, node)
+	facts := g.collectFacts(p, bucket, node)
 	for {
-		next, err := gate(p, is)
+		next, err := gate(p, facts)
 		switch next {
 		case askEngine:
-			is.engine = fact{g.engines.verify(ctx, node), true}
+			facts.engine = fact{g.engines.verify(ctx, node), true}
 		case askNodes:
-			is.store = fact{g.age.ask(ctx, bucket), true}
+			facts.store = fact{g.staleness.ask(ctx, bucket), true}
 		case eraseFirst:
-			is.left = fact{g.erase(ctx, p, bucket, node), true}
+			facts.left = fact{g.erase(ctx, p, bucket, node), true}
 		case lookForStranger:
-			is.stranger = fact{g.age.refuseStranger(ctx, bucketOn{bucket, node}), true}
+			facts.stranger = fact{g.staleness.refuseStranger(ctx, bucketOn{bucket, node}), true}
 		case decided:
 			return err
 		}
@@ -46,7 +46,7 @@ func (g *Guard) Pass(ctx context.Context, p Purpose, bucket, node string) error 
 
 // Problem is like [Guard.Pass], but uses only cached facts and sends no requests.
 func (g *Guard) Problem(p Purpose, bucket, node string) error {
-	_, err := gate(p, g.known(p, bucket, node))
+	_, err := gate(p, g.collectFacts(p, bucket, node))
 	return err
 }
 
@@ -60,25 +60,25 @@ func (g *Guard) SendFor(p Purpose) enginecmd.Send {
 	}
 }
 
-// known collects the information that a purpose needs.
-func (g *Guard) known(p Purpose, bucket, node string) (is known) {
+// collectFacts collects the information that a purpose needs.
+func (g *Guard) collectFacts(p Purpose, bucket, node string) (facts nodeFacts) {
 	all := node == ""
-	is.engine.asked, is.stranger.asked = all, all
+	facts.engine.asked, facts.stranger.asked = all, all
 	if p.up {
 		if status := NodeStatus(g.health.Node(node)); status.State == cluster.NodeDown {
-			is.down = DownError(status, nil)
+			facts.down = DownError(status, nil)
 		}
 	}
 	if p.engine != anyEngine && !all {
-		is.engine.err = g.engines.problem(node)
+		facts.engine.err = g.engines.problem(node)
 	}
 	if p.store != anyStore {
-		is.store = g.age.fact(bucket, node, p.stranger && !all)
+		facts.store = g.staleness.fact(bucket, node, p.stranger && !all)
 	}
 	if p.left != anyLeft {
-		is.left.err = g.eraser.Check(bucket, node)
+		facts.left.err = g.eraser.Check(bucket, node)
 	}
-	return is
+	return facts
 }
 
 // erase runs a node's outstanding erasures.
@@ -110,8 +110,8 @@ func (g *Guard) ForPublisher() publish.Guard { return publisherGuard{g} }
 
 func (g publisherGuard) Node(node string) error { return g.Problem(publishElse, "", node) }
 
-func (g publisherGuard) Engine(node string, is publish.Identity) error {
-	if taken := g.engines.foreign(node, is); taken != nil {
+func (g publisherGuard) Engine(node string, identity publish.Identity) error {
+	if taken := g.engines.checkNotForeign(node, identity); taken != nil {
 		return taken
 	}
 	return nil

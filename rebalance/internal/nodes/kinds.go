@@ -53,11 +53,11 @@ func (g storageGroup) String() string {
 // byStorage groups the nodes that report their storage.
 func byStorage(running map[string]Running) (groups []storageGroup) {
 	for _, node := range slices.Sorted(maps.Keys(running)) {
-		is := running[node].storage
-		if i := slices.IndexFunc(groups, func(g storageGroup) bool { return g.storage == is }); i >= 0 {
+		storage := running[node].storage
+		if i := slices.IndexFunc(groups, func(g storageGroup) bool { return g.storage == storage }); i >= 0 {
 			groups[i].nodes = append(groups[i].nodes, node)
-		} else if is.kind != "" {
-			groups = append(groups, storageGroup{is, []string{node}})
+		} else if storage.kind != "" {
+			groups = append(groups, storageGroup{storage, []string{node}})
 		}
 	}
 	return groups
@@ -71,8 +71,8 @@ func WithKindOf(running map[string]Running, config cluster.BucketConfig) (cluste
 		return config, fmt.Errorf("the engines disagree about bucket %q: it is %v, but %v", config.Name, groups[0], groups[1])
 	}
 	if len(groups) == 1 && groups[0].storage != storageOf(config) {
-		is := running[groups[0].nodes[0]]
-		config.Kind, config.Backend, config.Eviction = is.storage.kind, is.storage.backend, is.Eviction
+		current := running[groups[0].nodes[0]]
+		config.Kind, config.Backend, config.Eviction = current.storage.kind, current.storage.backend, current.Eviction
 		config.BucketSettings = cluster.BucketSettings{}
 	}
 	return config, nil
@@ -96,12 +96,12 @@ func keepSettings(running map[string]Running, asked cluster.BucketConfig) (clust
 }
 
 // CheckAgents refuses an ephemeral bucket while an agent is so old that it would mistake the copies for persistent ones on a stalled disk.
-func (n *Creator) CheckAgents(config cluster.BucketConfig) error {
+func (c *Creator) CheckAgents(config cluster.BucketConfig) error {
 	if config.Kind != cluster.Ephemeral {
 		return nil
 	}
-	older := lists.Keep(settings.NamesOf(n.members.All()), func(node string) bool {
-		return n.router.Remote.Lacks(node, wire.EphemeralFeature)
+	older := lists.Keep(settings.NamesOf(c.members.All()), func(node string) bool {
+		return c.router.Remote.Lacks(node, wire.EphemeralFeature)
 	})
 	if len(older) == 0 {
 		return nil

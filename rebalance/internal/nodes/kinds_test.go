@@ -17,9 +17,9 @@ func reporting(t *testing.T, stats string) Running {
 	send := func(_ context.Context, _, _ string, o enginecmd.Order) error {
 		return json.Unmarshal([]byte(stats), o.Answer)
 	}
-	is, err := RunningOn(t.Context(), send, 0, "n0", "b")
+	running, err := RunningOn(t.Context(), send, 0, "n0", "b")
 	require.NoError(t, err)
-	return is
+	return running
 }
 
 func TestANewBucketKeepsTheStorageOfItsEngines(t *testing.T) {

@@ -44,8 +44,8 @@ func (n *Nodes) Needed(changed *actors.Bus[cluster.NodeChanged]) NeededNodes {
 }
 
 // DownError returns the error for work that needs a node that is down. err is its cause, if there is one.
-func DownError(is cluster.NodeStatus, err error) error {
-	return &cluster.NodeDownError{Node: is.Node, Problem: is.Problem, Reason: is.Reason, Err: err}
+func DownError(status cluster.NodeStatus, err error) error {
+	return &cluster.NodeDownError{Node: status.Node, Problem: status.Problem, Reason: status.Reason, Err: err}
 }
 
 // Verdict is the effect of a node's state on a rebalance.
@@ -63,12 +63,12 @@ const (
 // Judge decides what to do about a node, and returns the error if the rebalance has to end. If the node only refuses new connections, moves
 // go on over the existing ones.
 func (n *NeededNodes) Judge(name string, moving bool) (Verdict, error) {
-	is := n.health.Node(name)
-	err := DownError(NodeStatus(is), nil)
+	node := n.health.Node(name)
+	err := DownError(NodeStatus(node), nil)
 	switch {
-	case !slices.Contains(n.Names, name), is.State != cluster.NodeDown, is.Starting(), moving && !is.Gone():
+	case !slices.Contains(n.Names, name), node.State != cluster.NodeDown, node.Starting(), moving && !node.Gone():
 		return Fine, nil
-	case moving, is.Silent():
+	case moving, node.Silent():
 		return Hopeless, err
 	}
 	return MayReturn, err
@@ -94,7 +94,7 @@ func (n *NeededNodes) Explain(err error) (wait func(ctx context.Context) error, 
 		defer cancel()
 		if !engineconn.WithoutBucket(err) { // a missing bucket means that the engine is restarting
 			asking.Go(func() {
-				if n.alive(ctx, err) {
+				if n.areAlive(ctx, err) {
 					cancel()
 				}
 			})
@@ -123,19 +123,19 @@ func (n *NeededNodes) explain(err error) (explained error, final bool) { //nolin
 	}
 	final = true
 	for _, name := range nodesIn(err) {
-		switch is := n.health.Node(name); {
+		switch node := n.health.Node(name); {
 		case !slices.Contains(n.Names, name):
-		case is.State == cluster.NodeDown && !is.Starting():
-			return DownError(NodeStatus(is), err), true
-		case is.State == cluster.NodeUp && lostConnection(err), engineconn.WithoutBucket(err): // an engine that restarts has no buckets
+		case node.State == cluster.NodeDown && !node.Starting():
+			return DownError(NodeStatus(node), err), true
+		case node.State == cluster.NodeUp && lostConnection(err), engineconn.WithoutBucket(err): // an engine that restarts has no buckets
 			final = false
 		}
 	}
 	return err, final
 }
 
-// alive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
-func (n *NeededNodes) alive(ctx context.Context, err error) bool {
+// areAlive reports whether all nodes in an error accept a new connection. If so none of them is down, even if the last connection broke.
+func (n *NeededNodes) areAlive(ctx context.Context, err error) bool {
 	for _, name := range nodesIn(err) {
 		if enginecmd.Exec(ctx, n.send, explainTimeout, name, "", enginecmd.Reach{}) != nil {
 			return false
@@ -166,7 +166,7 @@ func (n *NeededNodes) Full(name string) bool {
 // slowing its producers down, and engines report seqnos after each batch, which may be half of the quota. The timeout is still shorter than that of
 // the moves, whose error would not name the cause.
 func (n *NeededNodes) FullTimeout(name string, full *FullNode) time.Duration {
-	if is, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !is.DiskFails {
+	if node, limits := n.health.Node(name), n.limits.Move; full.unpersisted && !node.DiskFails {
 		return max(n.DownTimeout, min(limits.Backfill, limits.Persistence)/2)
 	}
 	return n.DownTimeout
@@ -186,9 +186,9 @@ func (f *FullNode) StuckFor(receiving []uint16, copies map[uint16]workercmd.Copy
 	if copies != nil {
 		f.persisted, f.unpersisted = 0, false
 	}
-	for _, is := range copies {
-		f.persisted += is.Persisted
-		f.unpersisted = f.unpersisted || is.Persisted < is.HighSeqno
+	for _, vbCopy := range copies {
+		f.persisted += vbCopy.Persisted
+		f.unpersisted = f.unpersisted || vbCopy.Persisted < vbCopy.HighSeqno
 	}
 	idle := f.watch.Idle(fmt.Sprint(receiving, f.persisted), now)
 	if len(receiving) == 0 {

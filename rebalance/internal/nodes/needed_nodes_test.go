@@ -49,14 +49,14 @@ func TestNodesInListsTheNodesOfAllWrappedErrors(t *testing.T) {
 // A deadline alone does not say what to fix.
 func TestAnUnansweredNodeIsExplained(t *testing.T) {
 	late := context.DeadlineExceeded
-	for want, is := range map[string]cluster.NodeStatus{
+	for want, status := range map[string]cluster.NodeStatus{
 		"node n1 is down: nothing listens":                                {Node: "n1", State: cluster.NodeDown, Reason: "nothing listens"},
 		"the agent of node n1 does not answer: context deadline exceeded": {Node: "n1", State: cluster.NodeUp, Problem: cluster.NodeNoAgent},
 		"context deadline exceeded":                                       {Node: "n1", State: cluster.NodeUp},
 	} {
-		err := unanswered(is, late)
+		err := timeoutCause(status, late)
 		require.EqualError(t, err, want)
 		require.ErrorIs(t, err, late)
 	}
-	assert.Equal(t, errors.ErrUnsupported, unanswered(cluster.NodeStatus{Node: "n1", State: cluster.NodeDown}, errors.ErrUnsupported))
+	assert.Equal(t, errors.ErrUnsupported, timeoutCause(cluster.NodeStatus{Node: "n1", State: cluster.NodeDown}, errors.ErrUnsupported))
 }

@@ -17,35 +17,35 @@ import (
 
 // AgentStatus returns the state of the connection to a remote agent in its public form.
 func AgentStatus(p remote.Peer) cluster.NodeAgent {
-	is := cluster.NodeAgent{Addr: p.Addr, State: cluster.AgentConnecting, Since: p.Since, Release: p.Release}
+	agent := cluster.NodeAgent{Addr: p.Addr, State: cluster.AgentConnecting, Since: p.Since, Release: p.Release}
 	switch p.State {
 	case remote.Connected:
-		is.State = cluster.AgentConnected
+		agent.State = cluster.AgentConnected
 	case remote.Refused:
-		is.State = cluster.AgentRefused
+		agent.State = cluster.AgentRefused
 	}
 	if p.Err != nil {
-		is.Reason = p.Err.Error()
+		agent.Reason = p.Err.Error()
 	}
-	return is
+	return agent
 }
 
 // NodeStatus returns a node's health in its public form.
 func NodeStatus(n health.Node) cluster.NodeStatus {
-	is := cluster.NodeStatus{
+	status := cluster.NodeStatus{
 		Node: n.Name, State: n.State, Since: n.Since, Problem: n.Problem, Reason: n.Reason, Version: n.Version,
 		Memory: cluster.NodeMemory{Used: n.MemoryUsed, Quota: n.MemoryQuota}, Disk: cluster.NodeDisk{Used: n.DiskUsed}, Connections: n.Connections,
 	}
 	if n.State == cluster.NodeUp {
-		is.OpsPerSecond = n.OpsPerSecond
+		status.OpsPerSecond = n.OpsPerSecond
 	}
 	if disk, known := n.DiskSpace(); known {
-		is.Disk.Free, is.Disk.Size = &disk.Free, disk.Size
+		status.Disk.Free, status.Disk.Size = &disk.Free, disk.Size
 	}
 	if m := n.Machine; m.Reported {
-		is.Machine = &cluster.NodeMachine{MemoryBytes: m.Memory.Size, AvailableBytes: m.Memory.Free, ClockOffset: cluster.Seconds(m.ClockOffset.Seconds())}
+		status.Machine = &cluster.NodeMachine{MemoryBytes: m.Memory.Size, AvailableBytes: m.Memory.Free, ClockOffset: cluster.Seconds(m.ClockOffset.Seconds())}
 	}
-	return is
+	return status
 }
 
 // NodeStatuses returns the status of all nodes, in the order they were added.
@@ -53,18 +53,18 @@ func (n *Nodes) NodeStatuses() []cluster.NodeStatus {
 	nodes := n.Members.All()
 	statuses := make([]cluster.NodeStatus, len(nodes))
 	for i, node := range nodes {
-		is := n.Health.Node(node.Name)
-		if is.DiskWasFull && is.State == cluster.NodeUp && is.Problem != cluster.NodeFull {
+		nodeHealth := n.Health.Node(node.Name)
+		if nodeHealth.DiskWasFull && nodeHealth.State == cluster.NodeUp && nodeHealth.Problem != cluster.NodeFull {
 			// Only a bucket could show that the disk has room again, so the warning ends when the node is added back.
 			if member, _ := n.Members.Member(node.Name); member.Membership == cluster.FailedOver {
-				is.Problem, is.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; "+
+				nodeHealth.Problem, nodeHealth.Reason = cluster.NodeFull, "its disk was full before its engine restarted, and no agent has measured it since; "+
 					"add the node back once there is room"
 			}
 		}
-		if loading := n.Warmups.Of(node.Name); loading != "" && (is.Problem == "" || is.Problem == cluster.NodeWarmingUp) {
-			is.Problem, is.Reason = cluster.NodeWarmingUp, "it is loading from disk: "+loading
+		if loading := n.Warmups.Of(node.Name); loading != "" && (nodeHealth.Problem == "" || nodeHealth.Problem == cluster.NodeWarmingUp) {
+			nodeHealth.Problem, nodeHealth.Reason = cluster.NodeWarmingUp, "it is loading from disk: "+loading
 		}
-		statuses[i] = NodeStatus(is)
+		statuses[i] = NodeStatus(nodeHealth)
 		if node.Agent == "" {
 			continue
 		}
@@ -99,20 +99,20 @@ func (n *Nodes) AwaitNode(ctx context.Context, closed <-chan struct{}, name stri
 		case <-closed:
 			return missing
 		case <-ctx.Done():
-			return &cluster.NodeNotReadyError{Node: name, Missing: unanswered(NodeStatus(n.Health.Node(name)), last)}
+			return &cluster.NodeNotReadyError{Node: name, Missing: timeoutCause(NodeStatus(n.Health.Node(name)), last)}
 		}
 	}
 }
 
-// unanswered replaces a timeout by the reason for it, if the node's state has one.
-func unanswered(is cluster.NodeStatus, err error) error {
+// timeoutCause replaces a timeout by the reason for it, if the node's state has one.
+func timeoutCause(status cluster.NodeStatus, err error) error {
 	switch {
 	case !errors.Is(err, context.DeadlineExceeded):
 		return err
-	case is.State == cluster.NodeDown:
-		return DownError(is, err)
-	case is.Problem == cluster.NodeNoAgent:
-		return &cluster.AgentError{Node: is.Node, Problem: "does not answer", Err: err}
+	case status.State == cluster.NodeDown:
+		return DownError(status, err)
+	case status.Problem == cluster.NodeNoAgent:
+		return &cluster.AgentError{Node: status.Node, Problem: "does not answer", Err: err}
 	}
 	return err
 }
@@ -157,10 +157,10 @@ func copiesOf(doc store.BucketDoc, node string) map[uint16]string {
 }
 
 // countReady counts the copies in service: actives that clients can use, and replicas with a stream from their active.
-func countReady(wanted map[uint16]string, is workercmd.Copies) (ready int) {
+func countReady(wanted map[uint16]string, copies workercmd.Copies) (ready int) {
 	for vb, producer := range wanted {
-		state := is.Copies[vb].State
-		if producer == "" && state == mcbp.VBucketActive && is.Admits || producer != "" && state == mcbp.VBucketReplica && is.Streams[vb] == producer {
+		state := copies.Copies[vb].State
+		if producer == "" && state == mcbp.VBucketActive && copies.Admits || producer != "" && state == mcbp.VBucketReplica && copies.Streams[vb] == producer {
 			ready++
 		}
 	}

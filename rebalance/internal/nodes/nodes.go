@@ -4,7 +4,7 @@
 //
 //	Guard            refuses nodes that must not be read or changed; gate.go has its decision
 //	Engines          knows which engine is behind each name, and which cluster it belongs to
-//	StoreAge         finds out whether the nodes have something newer than the store
+//	Staleness        finds out whether the nodes have something newer than the store
 //	Creator          creates and deletes buckets on nodes; its Configs are their stored settings
 //	Warmups          waits for nodes that load a bucket from disk
 //	Workers          sends commands to bucket workers
@@ -51,7 +51,7 @@ type Options struct {
 	DialLiveness func(node, bucket string) (enginecmd.LivenessConn, error)
 	// HangUp closes the connections to a former member.
 	HangUp func(node string)
-	// BeforeClients must succeed before clients are let in on a node.
+	// BeforeClients must succeed before clients are admitted on a node.
 	BeforeClients func(ctx context.Context, node string) error
 	// Refused is called when a node was found to refuse the clients of a bucket. asked is when the query began.
 	Refused func(bucket, node string, asked time.Time)
@@ -70,17 +70,17 @@ type Options struct {
 type Nodes struct {
 	Options
 
-	Engines  *Engines
-	Guard    *Guard
-	Age      *StoreAge
-	Creator  *Creator
-	Eraser   *erase.Eraser
-	Demoter  *Demoter
-	Workers  *Workers
-	Retirer  *Retirer
-	Warmups  *Warmups
-	Durable  DurableReplicas
-	Reported Reported
+	Engines   *Engines
+	Guard     *Guard
+	Staleness *Staleness
+	Creator   *Creator
+	Eraser    *erase.Eraser
+	Demoter   *Demoter
+	Workers   *Workers
+	Retirer   *Retirer
+	Warmups   *Warmups
+	Durable   DurableReplicas
+	Reported  Reported
 
 	// send bypasses the guard, so other packages only get it from [Guard.SendFor].
 	send enginecmd.Send
@@ -88,7 +88,7 @@ type Nodes struct {
 
 // New assembles the parts. send sends commands to the engines.
 //
-// There are two cycles, because the guard gathers the facts that it lacks, and that work has to pass the guard too. StoreAge may have to create a
+// There are two cycles, because the guard gathers the facts that it lacks, and that work has to pass the guard too. Staleness may have to create a
 // bucket, so that the engine loads its copies; and the eraser ends replications through Workers. So the guard is allocated first and filled in last.
 func New(o Options, send enginecmd.Send) *Nodes {
 	n := &Nodes{Options: o, Guard: new(Guard), Reported: Reported{known: map[bucketOn]*report{}}, send: send}
@@ -113,17 +113,17 @@ func New(o Options, send enginecmd.Send) *Nodes {
 		Buckets: o.Buckets, Send: send, Locks: bucketLocks, EndReplications: n.Workers.renewRemote, Emptied: o.Emptied, Losing: o.Losing, Log: o.Log,
 		Allowed: func(ctx context.Context, bucket, node string) error { return n.Guard.Pass(ctx, Erase, bucket, node) },
 	})
-	n.Age = &StoreAge{
+	n.Staleness = &Staleness{
 		members: o.Members, buckets: o.Buckets, guard: n.Guard, creator: n.Creator, eraser: n.Eraser, send: send, limits: o.Limits, log: o.Log,
-		known: map[string]*bucketAge{},
+		known: map[string]*bucketStaleness{},
 	}
-	n.Creator.deleted = n.Age.forget
+	n.Creator.deleted = n.Staleness.forget
 	n.Demoter = &Demoter{members: o.Members, buckets: o.Buckets, router: o.Router, health: o.Health, guard: n.Guard, send: send, log: o.Log}
 	n.Retirer = &Retirer{
 		members: o.Members, buckets: o.Buckets, router: o.Router, leadership: o.Leadership, guard: n.Guard, engines: n.Engines, hangUp: o.HangUp,
 		send: send, limits: o.Limits, log: o.Log, round: make(chan struct{}, 1), tried: map[catalog.FormerAgent]bool{},
 	}
-	*n.Guard = Guard{health: o.Health, engines: n.Engines, age: n.Age, eraser: n.Eraser, send: send, limits: o.Limits}
+	*n.Guard = Guard{health: o.Health, engines: n.Engines, staleness: n.Staleness, eraser: n.Eraser, send: send, limits: o.Limits}
 	return n
 }
 

@@ -41,7 +41,7 @@ type Retirer struct {
 	round chan struct{}
 
 	mu sync.Mutex
-	// tried has the agents that have not answered this manager. They are only retried in the background, because their machines may be gone for good.
+	// tried has the agents that have not answered this manager. They are only retried in the background, because their machines may be permanently gone.
 	tried map[catalog.FormerAgent]bool
 }
 
@@ -201,7 +201,7 @@ func (r *Retirer) demote(ctx context.Context, trial, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, r.limits.Query)
 	defer cancel()
 	list, err := publish.ReadList(ctx, r.send, trial)
-	if err != nil || list.Engine == "" || !list.IsPublished() || r.engines.foreign(node, list.Identity) != nil {
+	if err != nil || list.Engine == "" || !list.IsPublished() || r.engines.checkNotForeign(node, list.Identity) != nil {
 		return err
 	}
 	member, _ := r.members.Get(node) // member.Name is empty if the node was removed

@@ -37,8 +37,8 @@ type Router struct {
 	Members *catalog.Members
 }
 
-// of returns the host that has the bucket workers of a node.
-func (r *Router) of(node string) workerHost {
+// hostOf returns the host that has the bucket workers of a node.
+func (r *Router) hostOf(node string) workerHost {
 	if _, remote := r.Members.AgentOf(node); remote {
 		return r.Remote
 	}
@@ -62,22 +62,22 @@ func (r *Router) AgentUnreachable(ctx context.Context, node string) bool {
 
 // Start starts the worker of a bucket on a node unless it runs.
 func (r *Router) Start(ctx context.Context, bucket, node string) error {
-	return r.of(node).Start(ctx, bucket, node)
+	return r.hostOf(node).Start(ctx, bucket, node)
 }
 
-// Stop ends the worker of a bucket on a node, and returns what the node has confirmed.
+// Stop ends the worker of a bucket on a node, and returns the seqnos that the node has confirmed.
 func (r *Router) Stop(ctx context.Context, bucket, node string) (workercmd.Confirmed, error) {
-	return r.of(node).Stop(ctx, bucket, node)
+	return r.hostOf(node).Stop(ctx, bucket, node)
 }
 
 // Worker returns the process that takes commands for a bucket on a node.
-func (r *Router) Worker(bucket, node string) *actors.PID { return r.of(node).Worker(bucket, node) }
+func (r *Router) Worker(bucket, node string) *actors.PID { return r.hostOf(node).Worker(bucket, node) }
 
 // Limit returns the timeout of a command.
 func (r *Router) Limit(c workercmd.Command) time.Duration { return r.Local.Limit(c) }
 
 // Count sets the vbuckets whose traffic to a node counts as move traffic.
-func (r *Router) Count(bucket, node string, vbs []uint16) { r.of(node).Count(bucket, node, vbs) }
+func (r *Router) Count(bucket, node string, vbs []uint16) { r.hostOf(node).Count(bucket, node, vbs) }
 
 // CountNothing stops counting move traffic.
 func (r *Router) CountNothing() {
@@ -89,7 +89,7 @@ func (r *Router) CountNothing() {
 func (r *Router) Carried() uint64 { return r.Local.Carried() + r.Remote.Carried() }
 
 // Buckets returns the buckets that have a worker on a node, in no particular order.
-func (r *Router) Buckets(node string) []string { return r.of(node).Buckets(node) }
+func (r *Router) Buckets(node string) []string { return r.hostOf(node).Buckets(node) }
 
 // Silent reports to all workers that a node no longer answers.
 func (r *Router) Silent(node string, reason error) {
@@ -250,8 +250,8 @@ type boundedLivenessConn struct {
 	node     string
 }
 
-func (a boundedLivenessConn) Connected(ctx context.Context) (<-chan struct{}, error) {
-	ctx, done := a.commands.While(ctx, a.node)
+func (c boundedLivenessConn) Connected(ctx context.Context) (<-chan struct{}, error) {
+	ctx, done := c.commands.While(ctx, c.node)
 	defer done()
-	return a.LivenessConn.Connected(ctx)
+	return c.LivenessConn.Connected(ctx)
 }

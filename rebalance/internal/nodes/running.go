@@ -44,24 +44,24 @@ type Running struct {
 }
 
 // RunningOn asks a node for the settings of a bucket.
-func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket string) (is Running, err error) {
+func RunningOn(ctx context.Context, send enginecmd.Send, timeout time.Duration, node, bucket string) (running Running, err error) {
 	stats, err := byName(enginecmd.Ask(ctx, send, timeout, node, bucket, enginecmd.ReadStats{Group: "config", Only: settings.StatNames()}))
-	is.stats = stats
-	is.Path, is.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
-	is.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
+	running.stats = stats
+	running.Path, running.Eviction = stats["ep_dbname"], cluster.Eviction(stats["ep_item_eviction_policy"])
+	running.Quota, _ = strconv.ParseInt(stats["ep_max_size"], 10, 64)
 	kind, backend, fullPolicy := cluster.BucketKind(stats["ep_bucket_type"]), stats["ep_backend"], cluster.Eviction(stats["ep_ephemeral_full_policy"])
 	switch {
 	case kind == cluster.Ephemeral && fullPolicy != "": // an embedded node without a disk calls every bucket ephemeral, but reports no such policy
-		is.storage, is.Eviction = storage{kind: kind}, fullPolicy
+		running.storage, running.Eviction = storage{kind: kind}, fullPolicy
 	case kind == cluster.Persistent && backend == couchstore:
-		is.storage = storage{kind: kind}
+		running.storage = storage{kind: kind}
 	case kind == cluster.Persistent:
-		is.storage = storage{kind, backend}
+		running.storage = storage{kind, backend}
 	}
 	if engineconn.NotOffered(err) {
 		err = nil
 	}
-	return is, err
+	return running, err
 }
 
 // Reported tracks the settings with which connected engines run their buckets. A restarted engine gets the stored settings instead, and finds none
@@ -123,13 +123,13 @@ func (r *Reported) Differences(config cluster.BucketConfig, servers []string) (p
 	running := r.on(config.Name, servers)
 	stored, byPath := config.Directory+"/"+config.Name, map[string][]string{}
 	for _, node := range servers {
-		if is := running[node]; is.Path != "" && is.storage.kind != cluster.Ephemeral && path.Clean(is.Path) != path.Clean(stored) {
-			byPath[is.Path] = append(byPath[is.Path], node)
+		if current := running[node]; current.Path != "" && current.storage.kind != cluster.Ephemeral && path.Clean(current.Path) != path.Clean(stored) {
+			byPath[current.Path] = append(byPath[current.Path], node)
 		}
 	}
-	for _, is := range slices.Sorted(maps.Keys(byPath)) {
+	for _, current := range slices.Sorted(maps.Keys(byPath)) {
 		problems = append(problems, fmt.Sprintf("the files on %s are in %q, but a restarted engine would look in %q, as the store says. %v",
-			strings.Join(byPath[is], ", "), is, stored, advice.OtherDirectory(config.Name)))
+			strings.Join(byPath[current], ", "), current, stored, advice.OtherDirectory(config.Name)))
 	}
 	for _, group := range byStorage(running) {
 		if group.storage != storageOf(config) {

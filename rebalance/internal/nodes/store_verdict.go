@@ -26,52 +26,52 @@ type storedMap struct {
 }
 
 // judge evaluates the maps that the nodes have reported. before is the previous verdict, if a node had newer state.
-func (age *bucketAge) judge(is storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
+func (s *bucketStaleness) judge(stored storedMap, asked []string, answers map[string]publish.Published, before *cluster.StoreOlderError) {
 	var newest *cluster.StoreOlderError
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
-		ours := is.restored && m.Epoch == is.generation
-		if m.Name != "" && !ours && (m.UUID != is.uuid || m.Version().Newer(is.version)) {
+		ours := stored.restored && m.Epoch == stored.generation
+		if m.Name != "" && !ours && (m.UUID != stored.uuid || m.Version().Newer(stored.version)) {
 			if newest == nil || m.Version().Newer(newest.Published) {
-				newest = &cluster.StoreOlderError{Bucket: is.bucket, Node: node, Published: m.Version(), Stored: is.version, Rival: age.rival}
+				newest = &cluster.StoreOlderError{Bucket: stored.bucket, Node: node, Published: m.Version(), Stored: stored.version, Rival: s.rival}
 			}
 			continue
 		}
-		age.answered[node] = true
-		age.compared = age.compared || m.Name != ""
+		s.answered[node] = true
+		s.compared = s.compared || m.Name != ""
 	}
 	silent := lists.Exclude(asked, slices.Sorted(maps.Keys(answers))...)
 	switch {
 	case newest != nil:
-		age.hold = newest
+		s.hold = newest
 	case before != nil && slices.Contains(silent, before.Node):
-		age.hold = before // a node's silence doesn't disprove its last answer
-	case is.restored && len(silent) > 0:
-		age.hold = &cluster.StoreUnconfirmedError{Bucket: is.bucket, Nodes: silent}
-	case len(age.answered) == 0 && len(silent) > 0:
-		age.hold = ErrNobodyAnswered
+		s.hold = before // a node's silence doesn't disprove its last answer
+	case stored.restored && len(silent) > 0:
+		s.hold = &cluster.StoreUnconfirmedError{Bucket: stored.bucket, Nodes: silent}
+	case len(s.answered) == 0 && len(silent) > 0:
+		s.hold = ErrNobodyAnswered
 	}
 }
 
-// exchanged returns an error if engines have swapped addresses. For each active vbucket an engine stores the chain, which begins with the
+// checkSwappedAddresses returns an error if engines have swapped addresses. For each active vbucket an engine stores the chain, which begins with the
 // engine's own name.
-func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]workercmd.Copies) error {
+func checkSwappedAddresses(doc store.BucketDoc, nodes []cluster.Node, answers map[string]workercmd.Copies) error {
 	found := map[string]string{} // maps an engine's own name to the member whose address now leads to it
 	for _, node := range nodes {
-		is := ""
+		current := ""
 		for vb, c := range answers[node.Name].Copies {
 			if c.State != mcbp.VBucketActive || len(c.Topology) == 0 || int(vb) >= len(doc.Map) {
 				continue
 			}
 			name := vbmap.Chain(c.Topology[0]).Active()
-			if name == node.Name || name != doc.Map[vb].Active() || is != "" && name != is {
-				is = ""
+			if name == node.Name || name != doc.Map[vb].Active() || current != "" && name != current {
+				current = ""
 				break
 			}
-			is = name
+			current = name
 		}
-		if is != "" {
-			found[is] = node.Name
+		if current != "" {
+			found[current] = node.Name
 		}
 	}
 	if len(found) == 0 {
@@ -79,9 +79,9 @@ func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]wor
 	}
 	e := &cluster.ExchangedNodesError{Bucket: doc.Name, Addrs: map[string]string{}}
 	for _, node := range nodes {
-		for is, at := range found {
+		for current, at := range found {
 			if at == node.Name {
-				e.Addrs[is] = node.Addr
+				e.Addrs[current] = node.Addr
 			}
 		}
 	}
@@ -98,7 +98,7 @@ func exchanged(doc store.BucketDoc, nodes []cluster.Node, answers map[string]wor
 func strayActive(doc store.BucketDoc, active map[string]map[uint16]uint64) error {
 	for i, chain := range doc.Map {
 		vb := uint16(i)
-		if _, there := active[chain.Active()][vb]; there {
+		if _, present := active[chain.Active()][vb]; present {
 			continue // the janitor handles any other copies
 		}
 		var wanted vbmap.Chain

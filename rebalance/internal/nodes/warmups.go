@@ -100,11 +100,11 @@ func (w *Warmups) forget(at bucketOn) {
 func (w *Warmups) Of(node string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	maps.DeleteFunc(w.last, func(_ bucketOn, is warmup) bool { return time.Since(is.at) > warmupShown })
+	maps.DeleteFunc(w.last, func(_ bucketOn, current warmup) bool { return time.Since(current.at) > warmupShown })
 	var texts []string
-	for at, is := range w.last {
+	for at, warmup := range w.last {
 		if at.node == node {
-			texts = append(texts, fmt.Sprintf("%q (%s)", at.bucket, is.text))
+			texts = append(texts, fmt.Sprintf("%q (%s)", at.bucket, warmup.text))
 		}
 	}
 	slices.Sort(texts)

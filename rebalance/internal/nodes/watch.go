@@ -21,7 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store"
 )
 
-// A restarted KV engine has no buckets, and does not let clients in when they are created again. To keep the outage short, a connection to
+// A restarted KV engine has no buckets, and does not admit clients when they are created again. To keep the outage short, a connection to
 // each bucket on each of its nodes is watched, and a lost bucket is recreated at once.
 
 // WatcherName is the name of the process.
@@ -37,12 +37,12 @@ type (
 )
 
 // PushSettings makes the watcher give a node the bucket's stored settings.
-func (n *Creator) PushSettings(bucket, node string) { n.toWatcher(editMissed{bucket, node}) }
+func (c *Creator) PushSettings(bucket, node string) { c.toWatcher(editMissed{bucket, node}) }
 
 // Watcher returns the process that watches the nodes.
 func (n *Nodes) Watcher(p *publish.Publisher, m *catalog.MaintenanceWindow, back func(node string), returned *actors.Bus[NodeReturned]) actors.Process {
 	return &watcher{
-		buckets: n.Buckets, guard: n.Guard, age: n.Age, creator: n.Creator, warmups: n.Warmups, retirer: n.Retirer, durable: &n.Durable,
+		buckets: n.Buckets, guard: n.Guard, staleness: n.Staleness, creator: n.Creator, warmups: n.Warmups, retirer: n.Retirer, durable: &n.Durable,
 		reported: &n.Reported, dial: n.DialLiveness, refused: n.Refused, send: n.send, limits: n.Limits, log: n.Log,
 		publisher: p, maintenance: m, back: back, returned: returned, watches: map[bucketOn]*nodeWatch{},
 	}
@@ -53,7 +53,7 @@ type watcher struct {
 	actors.Base
 	buckets   *store.Buckets
 	guard     *Guard
-	age       *StoreAge
+	staleness *Staleness
 	creator   *Creator
 	warmups   *Warmups
 	retirer   *Retirer
@@ -80,9 +80,9 @@ type nodeWatch struct {
 	bucketOn
 	log    *slog.Logger
 	cancel context.CancelFunc
-	// admitted means that the janitor has let clients in while the node was being queried.
+	// admitted means that the janitor has admitted clients while the node was being queried.
 	admitted atomic.Bool
-	// admission signals that the janitor has let clients in.
+	// admission signals that the janitor has admitted clients.
 	admission chan struct{}
 	// edited signals that the node has missed an edit of the bucket.
 	edited chan struct{}
@@ -176,12 +176,12 @@ func (w *nodeWatch) run(ctx context.Context) {
 		asked := time.Now()
 		w.admitted.Store(false)
 		lost, err := conn.Connected(ctx)
-		var is enginecmd.Admission
+		var admission enginecmd.Admission
 		if err == nil {
-			is, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
+			admission, err = enginecmd.Ask(ctx, w.send, 0, w.node, w.bucket, enginecmd.ReadAdmission{})
 		}
-		w.publisher.SetAdmission(ctx, w.bucket, w.node, err == nil && is.Admits)
-		if engineconn.WithoutBucket(err) || err == nil && !is.Admits {
+		w.publisher.SetAdmission(ctx, w.bucket, w.node, err == nil && admission.Admits)
+		if engineconn.WithoutBucket(err) || err == nil && !admission.Admits {
 			w.refused(w.bucket, w.node, asked)
 		}
 		if engineconn.WithoutBucket(err) {
@@ -198,14 +198,14 @@ func (w *nodeWatch) run(ctx context.Context) {
 				_, _ = w.warmups.read(ctx, w.bucketOn) // only for the status
 			}
 			away = true
-			w.age.disconnected(w.bucketOn)
+			w.staleness.handleDisconnect(w.bucketOn)
 			pause(ctx, watchInterval)
 			continue
 		}
 		w.warmups.forget(w.bucketOn)
-		w.durable.note(w.bucketOn, is.DurableReplicas)
-		restarted := !is.Admits && !w.admitted.Load() && (lostBucket || last != nil && (is.Load != last.Load || is.Load == ""))
-		last = &is
+		w.durable.note(w.bucketOn, admission.DurableReplicas)
+		restarted := !admission.Admits && !w.admitted.Load() && (lostBucket || last != nil && (admission.Load != last.Load || admission.Load == ""))
+		last = &admission
 		if away || restarted {
 			w.log.Info("node_returned", "restarted", restarted)
 			w.back(w.node)
@@ -215,7 +215,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		}
 		var polling sync.WaitGroup
 		connected, cancel := context.WithCancel(ctx)
-		if !is.Admits {
+		if !admission.Admits {
 			polling.Go(func() { w.awaitAdmission(connected) })
 		}
 		w.whileConnected(ctx, lost)
@@ -224,7 +224,7 @@ func (w *nodeWatch) run(ctx context.Context) {
 		polling.Wait()
 		w.reported.forget(w.bucketOn)
 		if ctx.Err() == nil {
-			w.age.disconnected(w.bucketOn)
+			w.staleness.handleDisconnect(w.bucketOn)
 		}
 	}
 }

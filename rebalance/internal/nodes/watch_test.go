@@ -41,7 +41,7 @@ func TestFailuresToStoreAKindAndToSetAQuotaAreLoggedSeparately(t *testing.T) {
 			}
 			n := New(Options{Store: memory, Buckets: buckets, Limits: &cluster.Limits{Query: time.Minute}}, send)
 			require.NoError(t, n.Creator.SaveConfig(t.Context(), cluster.BucketConfig{Name: "orders"}))
-			n.Age.Trust("orders", "n0")
+			n.Staleness.Trust("orders", "n0")
 			n.Creator.store = fullStore{memory}
 
 			var log strings.Builder

@@ -74,8 +74,7 @@ func (w *Workers) StopOn(ctx context.Context, bucket, node string) error {
 	return err
 }
 
-// Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was started there. It returns what the node had
-// confirmed. The timeout is for ending the replications: the new worker is started even if that fails.
+// Renew ends all replications of a bucket into a node, and replaces the bucket's worker if one was started there. It returns the seqnos that the node had confirmed. The timeout is for ending the replications: the new worker is started even if that fails.
 func (w *Workers) Renew(ctx context.Context, timeout time.Duration, bucket, node string) (workercmd.Confirmed, error) {
 	started := slices.Contains(w.router.Buckets(node), bucket)
 	confirmed, err := workercmd.WithTimeout(ctx, timeout, func(ctx context.Context) (workercmd.Confirmed, error) { return w.router.Stop(ctx, bucket, node) })

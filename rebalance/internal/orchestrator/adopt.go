@@ -35,7 +35,7 @@ type adoption struct {
 	holders []string
 }
 
-// Adopt implements Cluster.Adopt. without are nodes that are gone for good.
+// Adopt implements Cluster.Adopt. without are nodes that are permanently gone.
 func (c *Control) Adopt(ctx context.Context, bucket string, without []string, disaster bool) error {
 	a := &adoption{Control: c, bucket: bucket, without: without, disaster: disaster}
 	return c.Exclusively(ctx, a.run)
@@ -63,7 +63,7 @@ func (a *adoption) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.Age.Generation.Store(generation)
+	a.Staleness.Generation.Store(generation)
 	if a.disaster {
 		if err := a.Janitor.Repairer.Distrust(ctx, doc); err != nil {
 			return err
@@ -75,7 +75,7 @@ func (a *adoption) run(ctx context.Context) error {
 	if err := a.Buckets.Confirm(ctx, a.bucket); err != nil {
 		return err
 	}
-	a.Age.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
+	a.Staleness.Trust(a.bucket, settings.NamesOf(a.Members.All())...)
 	a.Snapshot.forgetJanitor(a.bucket)
 	if err := a.Publisher.ShareManifest(ctx, a.bucket, lists.Exclude(doc.Servers, a.without...)); err != nil { // a running manager tries again
 		a.log.Warn("collections_not_shared", "bucket", a.bucket, "err", err)
@@ -93,14 +93,14 @@ func (a *adoption) find(ctx context.Context) error {
 	_, restored := copied[a.bucket]
 	ask := lists.Exclude(settings.NamesOf(a.Members.All()), a.without...)
 	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) {
-		return a.Age.PublishedOn(ctx, node, a.bucket)
+		return a.Staleness.PublishedOn(ctx, node, a.bucket)
 	})
 	if silent := lists.Exclude(ask, slices.Sorted(maps.Keys(answers))...); len(silent) > 0 {
 		return &cluster.AdoptIncompleteError{Bucket: a.bucket, Nodes: silent, Without: a.without}
 	}
 	for _, node := range slices.Sorted(maps.Keys(answers)) {
 		m := answers[node]
-		if restored && m.Epoch == a.Age.Generation.Load() {
+		if restored && m.Epoch == a.Staleness.Generation.Load() {
 			continue // this map came from the outdated store
 		}
 		if m.Name != "" && !m.Standalone && (a.from == "" || m.Version().Newer(a.newest.Version())) {
@@ -138,7 +138,7 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 				return nil, err
 			}
 		}
-		copies, err := a.Age.CopiesOn(ctx, node, a.bucket)
+		copies, err := a.Staleness.CopiesOn(ctx, node, a.bucket)
 		if engineconn.WithoutBucket(err) {
 			return nil, nil
 		}
@@ -150,14 +150,14 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 	for vb, chain := range doc.Map {
 		node := chain.Active()
 		for _, other := range members {
-			is, best := answers[other][uint16(vb)], answers[node][uint16(vb)]
-			if is.State == mcbp.VBucketActive &&
-				(best.State != mcbp.VBucketActive || node != chain.Active() && is.HighSeqno > best.HighSeqno) {
+			info, best := answers[other][uint16(vb)], answers[node][uint16(vb)]
+			if info.State == mcbp.VBucketActive &&
+				(best.State != mcbp.VBucketActive || node != chain.Active() && info.HighSeqno > best.HighSeqno) {
 				node = other
 			}
 		}
-		is := answers[node][uint16(vb)]
-		if is.State != mcbp.VBucketActive {
+		info := answers[node][uint16(vb)]
+		if info.State != mcbp.VBucketActive {
 			holders := lists.Keep(members, func(node string) bool { return answers[node][uint16(vb)].HighSeqno > 0 })
 			if a.disaster && len(holders) > 0 && len(lists.Intersect(holders, chain)) == 0 { // a failover only promotes members of the chain
 				chain[len(chain)-1] = holders[0]
@@ -165,8 +165,8 @@ func (a *adoption) fromCopies(ctx context.Context) (doc store.BucketDoc, err err
 			continue
 		}
 		var known vbmap.Chain
-		if len(is.Topology) > 0 {
-			known = is.Topology[0]
+		if len(info.Topology) > 0 {
+			known = info.Topology[0]
 		}
 		switch {
 		case known.Active() == node && len(lists.Exclude(known, members...)) == 0:
@@ -190,11 +190,11 @@ func (a *adoption) configure(ctx context.Context) error {
 	config := stored.BucketConfig
 	config.Name, config.VBuckets, config.Replicas = a.bucket, len(a.newest.VBuckets.Map), a.newest.VBuckets.Replicas
 	running, err := engineconn.OnNodes(a.holders, "asking for the settings", func(node string) (nodes.Running, error) {
-		is, err := nodes.RunningOn(ctx, a.Guard.SendFor(nodes.Adopt), a.Limits.Query, node, a.bucket)
+		current, err := nodes.RunningOn(ctx, a.Guard.SendFor(nodes.Adopt), a.Limits.Query, node, a.bucket)
 		if engineconn.WithoutBucket(err) { // the node only has the map
 			err = nil
 		}
-		return is, err
+		return current, err
 	})
 	if err != nil {
 		return err
@@ -205,9 +205,9 @@ func (a *adoption) configure(ctx context.Context) error {
 	config = settings.Adopt(config, nodes.ReportsOf(running, config))
 	quota, votes := int64(0), map[string]int{}
 	for _, node := range lists.Union([]string{a.from}, a.holders) {
-		is := running[node]
-		quota = max(quota, is.Quota) // a node may have missed an edit, and its documents may not fit the lower quota
-		if directory, ok := strings.CutSuffix(is.Path, "/"+a.bucket); ok {
+		current := running[node]
+		quota = max(quota, current.Quota) // a node may have missed an edit, and its documents may not fit the lower quota
+		if directory, ok := strings.CutSuffix(current.Path, "/"+a.bucket); ok {
 			if votes[directory]++; votes[directory] > votes[config.Directory] {
 				config.Directory = directory
 			}

@@ -49,7 +49,7 @@ func (a *adoption) memberAt(ctx context.Context, addr string) (string, error) {
 // namesInTopologies returns the sorted names in the topologies on the nodes that have the bucket's map.
 func (a *adoption) namesInTopologies(ctx context.Context) (names []string, err error) {
 	answers, err := engineconn.OnNodes(a.holders, "asking for copies", func(node string) (map[uint16]kv.VBucketInfo, error) {
-		copies, err := a.Age.CopiesOn(ctx, node, a.bucket)
+		copies, err := a.Staleness.CopiesOn(ctx, node, a.bucket)
 		if engineconn.WithoutBucket(err) { // the node only has the map
 			return nil, nil
 		}

@@ -28,7 +28,7 @@ import (
 // createBucket creates a bucket. The bucket exists once its document is stored: from then on the janitor completes what is
 // missing. If the call fails before that, a second call repeats the steps.
 func (c *Control) createBucket(ctx context.Context, config cluster.BucketConfig) error {
-	if err := c.idle(ctx); err != nil {
+	if err := c.checkIdle(ctx); err != nil {
 		return err
 	}
 	taken, err := c.Janitor.Standalone.TakeOrConfigure(ctx, config)
@@ -99,7 +99,7 @@ func (c *Control) createEverywhere(ctx context.Context, config cluster.BucketCon
 			return err
 		}
 	}
-	if err := c.idle(ctx); err != nil { // another operation may have begun while the nodes created the bucket
+	if err := c.checkIdle(ctx); err != nil { // another operation may have begun while the nodes created the bucket
 		return err
 	}
 	if _, err := c.Members.TargetNodes(names); err != nil {
@@ -381,8 +381,8 @@ func (c *Control) countDocuments(ctx context.Context, doc store.BucketDoc) (docu
 	for vb, chain := range doc.Map {
 		counted := false
 		for _, node := range chain.Members() { // the active comes first
-			if is, ok := answers[node].Copies[uint16(vb)]; ok {
-				documents += is.Items
+			if vbCopy, ok := answers[node].Copies[uint16(vb)]; ok {
+				documents += vbCopy.Items
 				counted = true
 				break
 			}

@@ -33,22 +33,22 @@ func newCallers() *callers {
 }
 
 // add returns a new ID for a caller.
-func (a *callers) add(from actors.From) int {
-	id := a.newID()
-	a.waiting[id] = from
+func (cs *callers) add(from actors.From) int {
+	id := cs.newID()
+	cs.waiting[id] = from
 	return id
 }
 
 // newID returns an ID without a caller, for work that the orchestrator starts by itself.
-func (a *callers) newID() int {
-	a.last++
-	return a.last
+func (cs *callers) newID() int {
+	cs.last++
+	return cs.last
 }
 
 // begin starts an operation, which sends operationEnded when it is done.
-func (a *callers) begin(c *actors.Context, op operation) {
-	work := a.operations[op.ID].work
-	delete(a.operations, op.ID)
+func (cs *callers) begin(c *actors.Context, op operation) {
+	work := cs.operations[op.ID].work
+	delete(cs.operations, op.ID)
 	c.Go(func(ctx context.Context) any {
 		value, err := work(ctx)
 		return operationEnded{op, value, err}
@@ -56,10 +56,10 @@ func (a *callers) begin(c *actors.Context, op operation) {
 }
 
 // answer answers a caller. It returns false if no caller waits.
-func (a *callers) answer(id int, value any, err error) bool {
-	from, waits := a.waiting[id]
-	delete(a.waiting, id)
-	delete(a.operations, id)
+func (cs *callers) answer(id int, value any, err error) bool {
+	from, waits := cs.waiting[id]
+	delete(cs.waiting, id)
+	delete(cs.operations, id)
 	if err != nil {
 		from.Fail(err)
 	} else {

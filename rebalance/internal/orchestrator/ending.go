@@ -20,8 +20,8 @@ type endStep struct {
 	report cluster.Report
 }
 
-// ended handles the rebalancer's report, or a substitute if the rebalancer died.
-func (o *orchestrator) ended(c *actors.Context, report cluster.Report) {
+// handleRebalanceEnd handles the rebalancer's report, or a substitute if the rebalancer died.
+func (o *orchestrator) handleRebalanceEnd(c *actors.Context, report cluster.Report) {
 	if o.run == nil || o.run.id != report.ID || o.run.over {
 		return
 	}
@@ -98,13 +98,13 @@ func (o *orchestrator) announceEnd(c *actors.Context, report cluster.Report) {
 	if !errors.As(report.Err, new(*cluster.DivergedCopies)) { // otherwise the operator decides about those, and starts again
 		o.Janitor.EndReservations()
 	}
-	o.Snapshot.ended(report)
+	o.Snapshot.addReport(report)
 	o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	o.run.state.End(&report)
 	o.logEnd(report)
 	request := o.run.order
 	o.run = nil
-	o.perform(c, o.machine.ended(report.ID, report.Outcome))
+	o.perform(c, o.machine.handleRebalanceEnd(report.ID, report.Outcome))
 	if !request.Automatic() && !request.Reconciles { // those have their own retries
 		o.considerRetry(c, request, report)
 	}

@@ -38,10 +38,10 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 			continue
 		}
 		checks.Go(func() {
-			m := &changes[i]
-			errs[i] = c.checkAddressChange(ctx, m, planned)
-			if m.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.EndpointOf(m.to).Credentials.User == "" {
-				errs[i] = &cluster.NodeError{Node: m.from.Name, Err: errNoLogin}
+			ac := &changes[i]
+			errs[i] = c.checkAddressChange(ctx, ac, planned)
+			if ac.to.Agent == "" && errors.Is(errs[i], mcbp.StatusNoAccess) && c.Members.EndpointOf(ac.to).Credentials.User == "" {
+				errs[i] = &cluster.NodeError{Node: ac.from.Name, Err: errNoLogin}
 			}
 		})
 	}
@@ -53,9 +53,9 @@ func (c *Control) checkAddressChanges(ctx context.Context, changes addressChange
 func (c *Control) checkAddressChange(ctx context.Context, change *addressChange, changes addressChanges) error {
 	from, to, trial := change.from, change.to, change.trial()
 	for _, other := range c.Members.All() {
-		for _, m := range changes { // compare with the addresses after the edit
-			if m.from.Name == other.Name {
-				other = m.to
+		for _, ac := range changes { // compare with the addresses after the edit
+			if ac.from.Name == other.Name {
+				other = ac.to
 			}
 		}
 		if other.Name != from.Name && other.Addr == to.Addr {
@@ -63,8 +63,8 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 		}
 	}
 	givesAddr := change.isVacated ||
-		slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.to.Addr == from.Addr })
-	takesAddr := slices.ContainsFunc(changes, func(m addressChange) bool { return m.from.Name != from.Name && m.from.Addr == to.Addr })
+		slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.from.Name != from.Name && ac.to.Addr == from.Addr })
+	takesAddr := slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.from.Name != from.Name && ac.from.Addr == to.Addr })
 	before, _ := c.Engines.LastSeen(from)
 	facts := addressFacts{from: from, to: to, oldID: before.Engine, exchanged: givesAddr || takesAddr}
 	if !givesAddr {
@@ -95,8 +95,8 @@ func (c *Control) checkAddressChange(ctx context.Context, change *addressChange,
 
 	verdict, err := facts.decide()
 	if verdict == probeOldAddress {
-		there, _ := c.engineAt(ctx, probeTimeout, trial, from.Addr)
-		facts.probed, facts.oldRuns = true, there.Engine == facts.oldID
+		present, _ := c.engineAt(ctx, probeTimeout, trial, from.Addr)
+		facts.probed, facts.oldRuns = true, present.Engine == facts.oldID
 		verdict, err = facts.decide()
 	}
 	change.sameEngine = verdict == sameEngine
@@ -126,14 +126,14 @@ func (c *Control) checkPorts(ctx context.Context, node cluster.Node) (why string
 	if node.Agent != "" && node.SystemAddr() != node.Addr {
 		addrs = append(addrs, node.SystemAddr())
 	}
-	is, _ := c.Engines.LastSeen(node)
+	seen, _ := c.Engines.LastSeen(node)
 	silent = map[string]error{}
 	for _, addr := range addrs {
-		there, err := c.engineAt(ctx, nodes.IdentifyTimeout, node, addr)
+		present, err := c.engineAt(ctx, nodes.IdentifyTimeout, node, addr)
 		switch {
 		case err != nil:
 			silent[addr] = err
-		case is.Engine == "" || is.Engine == there.Engine:
+		case seen.Engine == "" || seen.Engine == present.Engine:
 		case node.Agent != "" && addr == node.Addr:
 			return "its agent is connected to a different KV engine", silent
 		default:
@@ -150,8 +150,8 @@ func (c *Control) RefuseLiveEngine(ctx context.Context, member cluster.Node, add
 	if old.ClusterUUID != c.Engines.Identity.Load().UUID {
 		return ctx.Err()
 	}
-	there, err := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, addr)
-	if there.Engine == old.Engine {
+	present, err := c.engineAt(ctx, nodes.IdentifyTimeout/2, member, addr)
+	if present.Engine == old.Engine {
 		return nil
 	}
 	return errors.Join(&cluster.AnotherEngineError{Node: member.Name, Addr: addr, Why: "the node still answers at " + member.Addr}, err)
@@ -167,9 +167,9 @@ func (c *Control) engineAt(ctx context.Context, timeout time.Duration, node clus
 		endpoint.Addr = addr
 		return engine.List(ctx, endpoint)
 	})
-	var there publish.Identity
-	_ = json.Unmarshal(text, &there) // an answer that doesn't parse has no ID
-	return there, err
+	var present publish.Identity
+	_ = json.Unmarshal(text, &present) // an answer that doesn't parse has no ID
+	return present, err
 }
 
 // checkAdded checks a new node that has answered. It accepts a node that can't be reached at its address: it may be started later. But if only the system
@@ -209,13 +209,13 @@ func (c *Control) lacksCopies(ctx context.Context, name, at string, others []str
 			return "", err
 		}
 		found := false
-		for vb, is := range copies {
+		for vb, info := range copies {
 			if int(vb) >= len(doc.Map) {
 				continue
 			}
 			found = found || doc.Map[vb].Contains(name)
 			for _, node := range append(others, name) {
-				if wantedState(doc.Map[vb], node) == is.State {
+				if wantedState(doc.Map[vb], node) == info.State {
 					fits[node]++
 				}
 			}
@@ -244,12 +244,12 @@ func (c *Control) copiesAt(ctx context.Context, doc store.BucketDoc, at string) 
 		return nil, err
 	}
 	send := c.Guard.SendFor(nodes.Look)
-	is, err := c.Creator.Open(ctx, send, at, config)
+	created, err := c.Creator.Open(ctx, send, at, config)
 	if err != nil {
 		return nil, err
 	}
 	copies, err = enginecmd.Ask(ctx, send, 0, at, doc.Name, enginecmd.ReadCopies{})
-	if err == nil && !is.Found && len(copies) == 0 {
+	if err == nil && !created.Found && len(copies) == 0 {
 		err = enginecmd.Exec(ctx, send, 0, at, doc.Name, enginecmd.DeleteEmpty{Bucket: doc.Name})
 	}
 	return copies, err

@@ -78,19 +78,19 @@ type addressChange struct {
 }
 
 // leavesEngine reports whether the node may leave a running engine behind. The caller vouches that it has stopped, together with its agent.
-func (m addressChange) leavesEngine() bool { return m.from.Addr != m.to.Addr && !m.sameEngine }
+func (ac addressChange) leavesEngine() bool { return ac.from.Addr != ac.to.Addr && !ac.sameEngine }
 
 // trial returns the node at its new addresses under a temporary name, because its own name still resolves to the old ones.
-func (m addressChange) trial() cluster.Node {
-	m.to.Name += "@" + cmp.Or(m.to.Agent, m.to.SystemAddr())
-	return m.to
+func (ac addressChange) trial() cluster.Node {
+	ac.to.Name += "@" + cmp.Or(ac.to.Agent, ac.to.SystemAddr())
+	return ac.to
 }
 
 // addressChanges are carried out together.
 type addressChanges []addressChange
 
-func (m addressChanges) names() (names []string) {
-	for _, change := range m {
+func (ac addressChanges) names() (names []string) {
+	for _, change := range ac {
 		names = append(names, change.from.Name)
 	}
 	return names
@@ -125,9 +125,9 @@ func (c *Control) saveNodes(ctx context.Context, edits map[string]cluster.NodeEd
 		return err
 	}
 	return c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
-		for _, m := range changes {
-			if m.leavesEngine() {
-				doc.AbandonEngine(m.from, buckets)
+		for _, ac := range changes {
+			if ac.leavesEngine() {
+				doc.AbandonEngine(ac.from, buckets)
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(edits)) {
@@ -160,7 +160,7 @@ func (c *Control) changeAddresses(ctx context.Context, changes addressChanges, e
 
 // leadAgents takes a term if the changes involve agents, which answer no manager without one.
 func (c *Control) leadAgents(ctx context.Context, changes addressChanges) error {
-	if slices.ContainsFunc(changes, func(m addressChange) bool { return m.to.Agent != "" }) {
+	if slices.ContainsFunc(changes, func(ac addressChange) bool { return ac.to.Agent != "" }) {
 		return c.Leadership.Take(ctx)
 	}
 	return nil
@@ -176,26 +176,26 @@ func (c *Control) applyAddresses(
 			c.withdrawIDs(ctx, changes)
 		}
 	}()
-	displaced := slices.DeleteFunc(slices.Clone(changes), func(m addressChange) bool { return !m.isDisplaced }).names()
+	displaced := slices.DeleteFunc(slices.Clone(changes), func(ac addressChange) bool { return !ac.isDisplaced }).names()
 	used := map[string][]string{} // the changed nodes of each bucket
 	var ending errgroup.Group
-	for _, m := range changes {
+	for _, ac := range changes {
 		var buckets []string
 		for _, doc := range docs {
-			if catalog.Needs(doc, m.from.Name) {
-				buckets, used[doc.Name] = append(buckets, doc.Name), append(used[doc.Name], m.from.Name)
+			if catalog.Needs(doc, ac.from.Name) {
+				buckets, used[doc.Name] = append(buckets, doc.Name), append(used[doc.Name], ac.from.Name)
 			}
 		}
-		ending.Go(func() error { return c.stopReplications(ctx, m, buckets) })
+		ending.Go(func() error { return c.stopReplications(ctx, ac, buckets) })
 	}
 	if err = ending.Wait(); err == nil {
 		err = c.Engines.Readdress(ctx, changes.names(), func() error { return c.saveNodes(ctx, edits, changes) })
 	}
 	if saved = err == nil; saved {
-		for _, m := range changes {
-			c.Publisher.Moved(m.from.Name)
-			c.log.Info("node_moved", "node", m.from.Name, "from", m.from.Addr, "to", m.to.Addr, "agent", m.to.Agent,
-				"system_port", m.to.SystemPort)
+		for _, ac := range changes {
+			c.Publisher.Moved(ac.from.Name)
+			c.log.Info("node_moved", "node", ac.from.Name, "from", ac.from.Addr, "to", ac.to.Addr, "agent", ac.to.Agent,
+				"system_port", ac.to.SystemPort)
 		}
 	}
 	c.Retirer.DismissAgents(ctx)
@@ -216,11 +216,11 @@ func (c *Control) applyAddresses(
 
 // withdrawIDs removes the IDs that a failed edit has given to engines.
 func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
-	for _, m := range changes {
-		if m.gaveID {
-			done := c.Members.Try(m.trial(), m.from.Name)
-			c.Engines.Release(ctx, m.trial())
-			c.Engines.Forget(m.trial().Name)
+	for _, ac := range changes {
+		if ac.gaveID {
+			done := c.Members.Try(ac.trial(), ac.from.Name)
+			c.Engines.Release(ctx, ac.trial())
+			c.Engines.Forget(ac.trial().Name)
 			done()
 		}
 	}
@@ -228,16 +228,16 @@ func (c *Control) withdrawIDs(ctx context.Context, changes addressChanges) {
 
 // stopReplications stops the replications into a node whose address is about to change, because two agents would keep closing each other's replications. If the
 // old agent doesn't answer and the node gets another engine, it waits until that agent's session has expired and its queued commands are dropped.
-func (c *Control) stopReplications(ctx context.Context, m addressChange, buckets []string) error {
-	name := m.from.Name
+func (c *Control) stopReplications(ctx context.Context, ac addressChange, buckets []string) error {
+	name := ac.from.Name
 	var err error
 	for _, bucket := range buckets {
-		if m.from.Agent == "" {
+		if ac.from.Agent == "" {
 			err = cmp.Or(err, c.Workers.Stop(ctx, bucket, name))
 			continue
 		}
 		peer, _ := c.Router.Remote.Peer(name)
-		if peer.State != remote.Connected && m.to.Agent != "" && (m.leavesEngine() || m.sameAgent) { // the workers carry on with the new address
+		if peer.State != remote.Connected && ac.to.Agent != "" && (ac.leavesEngine() || ac.sameAgent) { // the workers carry on with the new address
 			err = errAgentSilent
 			break
 		}
@@ -249,12 +249,12 @@ func (c *Control) stopReplications(ctx context.Context, m addressChange, buckets
 		}
 	}
 	switch {
-	case err == nil || m.from.Agent == "":
+	case err == nil || ac.from.Agent == "":
 		return err
-	case !m.leavesEngine() && !m.sameAgent:
+	case !ac.leavesEngine() && !ac.sameAgent:
 		return fmt.Errorf("%w; the old agent may still be replicating to the node: stop that agent first", err)
 	}
-	c.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: m.from.Agent})
+	c.Retirer.MarkTried(catalog.FormerAgent{Node: name, Agent: ac.from.Agent})
 	if !timing.Sleep(ctx, time.Until(c.Router.Remote.Release(name))) {
 		return context.Cause(ctx)
 	}

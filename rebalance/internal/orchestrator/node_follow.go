@@ -39,13 +39,13 @@ func (c *Control) followNodes(ctx context.Context, wanted []cluster.Node) (map[s
 		}
 	}
 	possible := changes.possible(refused, catalog.InMaps(docs, changes.names()), c.Engines.SameEngineError)
-	c.withdrawIDs(ctx, slices.DeleteFunc(changes, func(m addressChange) bool { return refused[m.from.Name] == nil }))
+	c.withdrawIDs(ctx, slices.DeleteFunc(changes, func(ac addressChange) bool { return refused[ac.from.Name] == nil }))
 	if len(possible) == 0 {
 		return refused, nil
 	}
 	edits := map[string]cluster.NodeEdit{}
-	for _, m := range possible {
-		edits[m.from.Name] = cluster.NodeEdit{Addr: m.to.Addr, Agent: &m.to.Agent, SystemPort: &m.to.SystemPort}
+	for _, ac := range possible {
+		edits[ac.from.Name] = cluster.NodeEdit{Addr: ac.to.Addr, Agent: &ac.to.Agent, SystemPort: &ac.to.SystemPort}
 	}
 	return refused, c.applyAddresses(ctx, docs, possible, edits)
 }
@@ -76,18 +76,18 @@ func displace(from cluster.Node) addressChange {
 // possible returns the changes that weren't refused, and displaces the members in their way. Only its
 // copies prove that a node has taken an address, so a node without data can't displace one with data,
 // and is added to refused.
-func (m addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
+func (ac addressChanges) possible(refused map[string]error, withData []string, inUse func(cluster.Node, string) error) addressChanges {
 	isAccepted := func(c addressChange) bool { return !c.isDisplaced && refused[c.from.Name] == nil }
 	var possible addressChanges
-	for _, c := range m {
-		i := slices.IndexFunc(m, func(other addressChange) bool { return isAccepted(other) && other.to.Addr == c.from.Addr })
+	for _, c := range ac {
+		i := slices.IndexFunc(ac, func(other addressChange) bool { return isAccepted(other) && other.to.Addr == c.from.Addr })
 		switch {
 		case isAccepted(c):
 			possible = append(possible, c)
 		case i < 0:
-		case slices.Contains(withData, c.from.Name) && !slices.Contains(withData, m[i].from.Name):
-			refused[m[i].from.Name] = inUse(m[i].to, c.from.Name)
-			return m.possible(refused, withData, inUse) // that node may now be in the way itself
+		case slices.Contains(withData, c.from.Name) && !slices.Contains(withData, ac[i].from.Name):
+			refused[ac[i].from.Name] = inUse(ac[i].to, c.from.Name)
+			return ac.possible(refused, withData, inUse) // that node may now be in the way itself
 		default:
 			possible = append(possible, displace(c.from))
 		}

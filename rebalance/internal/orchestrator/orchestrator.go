@@ -88,9 +88,9 @@ type (
 func (o *orchestrator) Init(c *actors.Context) error {
 	c.TrapExits()
 	o.NodesReturned.Forward(c.Self(), nil)
-	o.NodesChanged.Forward(c.Self(), func(is cluster.NodeChanged) any {
-		if is.Before.State == cluster.NodeDown && is.After.State == cluster.NodeUp {
-			return nodes.NodeReturned{Node: is.After.Node}
+	o.NodesChanged.Forward(c.Self(), func(event cluster.NodeChanged) any {
+		if event.Before.State == cluster.NodeDown && event.After.State == cluster.NodeUp {
+			return nodes.NodeReturned{Node: event.After.Node}
 		}
 		return nil
 	})
@@ -142,7 +142,7 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 	case controlCall:
 		o.recordControl(c, from, m)
 	case throttleChanged:
-		o.throttleChanged(c, from)
+		o.handleThrottleChanged(c, from)
 	case settingsChanged:
 		o.janitorTimer.Stop()
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
@@ -167,7 +167,7 @@ func (o *orchestrator) HandleCall(c *actors.Context, from actors.From, msg any) 
 			from.Reply(nil)
 			break
 		}
-		from.Fail(o.machine.busy())
+		from.Fail(o.machine.whyBusy())
 	case urgentCall:
 		return o.handleUrgent(c, from, m.call)
 	default:
@@ -186,7 +186,7 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 			run.state.Keep = planner.NodeNames(run.order.Plan)
 		}
 		o.run = run
-		o.performRetry(c, o.retry.started(run.id))
+		o.performRetry(c, o.retry.handleStarted(run.id))
 	}
 	o.perform(c, effects)
 	return accepted
@@ -194,12 +194,12 @@ func (o *orchestrator) start(c *actors.Context, caller int, run *runningRebalanc
 
 // recordControl handles a command to a rebalance. If the next manager would continue the rebalance, a stop, pause or resume is first recorded for it.
 func (o *orchestrator) recordControl(c *actors.Context, from actors.From, m controlCall) {
-	var record func(*unfinished)
+	var record func(*unfinishedRebalance)
 	switch command := m.command.(type) {
 	case nil:
-		record = func(u *unfinished) { u.Stopping = true }
+		record = func(u *unfinishedRebalance) { u.Stopping = true }
 	case rebalancer.PauseMoves:
-		record = func(u *unfinished) { u.Paused = command.Paused }
+		record = func(u *unfinishedRebalance) { u.Paused = command.Paused }
 	}
 	if record == nil || !o.Resumes() {
 		o.control(c, from, m)
@@ -218,8 +218,8 @@ func (o *orchestrator) control(c *actors.Context, from actors.From, m controlCal
 	}
 }
 
-// throttleChanged passes a new throttle on to the running rebalance, and records it for the next manager.
-func (o *orchestrator) throttleChanged(c *actors.Context, from actors.From) {
+// handleThrottleChanged passes a new throttle on to the running rebalance, and records it for the next manager.
+func (o *orchestrator) handleThrottleChanged(c *actors.Context, from actors.From) {
 	throttle := o.Throttle.Load()
 	o.log.Info("throttle_changed", "moves_per_node", throttle.MovesPerNode, "bytes_per_second", throttle.BytesPerSecond)
 	if o.run != nil && o.run.pid != nil {
@@ -231,7 +231,7 @@ func (o *orchestrator) throttleChanged(c *actors.Context, from actors.From) {
 	}
 	run, commanded := o.run.id, o.Settings.Load().Commanded(throttle)
 	c.Go(func(ctx context.Context) any {
-		if err := o.records.recordCommand(ctx, run, func(u *unfinished) { u.Throttle = commanded }); err != nil {
+		if err := o.records.recordCommand(ctx, run, func(u *unfinishedRebalance) { u.Throttle = commanded }); err != nil {
 			o.log.Info("throttle_not_recorded", "rebalance_id", run, "err", err) // the rebalance has ended, or has only just begun
 		}
 		from.Reply(nil)
@@ -251,7 +251,7 @@ func (o *orchestrator) requestOperation(c *actors.Context, caller int, call oper
 func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case rebalancer.Ended:
-		o.ended(c, m.Report)
+		o.handleRebalanceEnd(c, m.Report)
 		c.Exit(m.PID, actors.Normal) // late commands expect a normal exit; see controlResult
 	case endStep:
 		m.step(c, m.report)
@@ -262,20 +262,20 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 		o.control(c, m.from, m.call)
 	case actors.Exit:
 		if o.run != nil && !o.run.over && m.PID == o.run.pid {
-			o.rebalancerDied(c, m.Reason)
+			o.handleRebalancerDied(c, m.Reason)
 		}
 	case actors.Response:
-		o.answered(c, m)
+		o.handleAnswer(c, m)
 	case operationEnded:
-		o.operationEnded(c, m)
+		o.handleOperationEnded(c, m)
 	case retryChecked:
-		o.performRetry(c, o.retry.checked(m.check, m.err))
+		o.performRetry(c, o.retry.handleCheck(m.check, m.err))
 	case retryDue:
 		if o.window != nil {
 			o.heldRetry = &m
 			break
 		}
-		o.performRetry(c, o.retry.due(m.timer))
+		o.performRetry(c, o.retry.handleDue(m.timer))
 	case maintenanceDue:
 		if m.timer == o.maintenanceTimer {
 			o.updateMaintenance(c)
@@ -285,17 +285,17 @@ func (o *orchestrator) HandleInfo(c *actors.Context, msg any) error {
 	case janitorTick:
 		o.janitorTimer = c.SendAfter(o.Settings.Load().JanitorInterval, janitorTick{})
 		o.perform(c, o.machine.wantJanitor(0, janitor.ReasonPeriodic))
-		if o.machine.moving() && o.failedOverIsUp() { // the attempt to demote that node's copies when it returned may have failed
+		if o.machine.isMoving() && o.failedOverIsUp() { // the attempt to demote that node's copies when it returned may have failed
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
 	case replicationChanged:
-		o.replicationChanged(c, m.event)
+		o.handleReplicationChanged(c, m.event)
 	case nodes.NodeReturned:
 		if m.Restarted && o.run != nil && o.run.pid != nil {
 			c.Send(o.run.pid, m)
 		}
-		o.perform(c, o.machine.returned(m.Restarted))
-		if (o.window != nil || o.machine.moving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
+		o.perform(c, o.machine.handleNodeReturn(m.Restarted))
+		if (o.window != nil || o.machine.isMoving()) && (len(o.Members.FailedOver()) > 0 || len(o.Eraser.Left()) > 0) {
 			o.perform(c, o.machine.wantJanitor(0, janitor.ReasonOutdated))
 		}
 	case replicationsCrashed:
@@ -314,8 +314,8 @@ func (o *orchestrator) failedOverIsUp() bool {
 	})
 }
 
-// replicationChanged runs the janitor after a crash, and when a stream waits for copies to be compared.
-func (o *orchestrator) replicationChanged(c *actors.Context, event dcp.Event) {
+// handleReplicationChanged runs the janitor after a crash, and when a stream waits for copies to be compared.
+func (o *orchestrator) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	switch event.(type) {
 	case dcp.ReplicationCrashed, dcp.ReplicationGaveUp, dcp.StreamHeld:
 		if !o.crashPending {
@@ -353,7 +353,7 @@ func (o *orchestrator) updateMaintenance(c *actors.Context) {
 		o.Events.Publish(cluster.MaintenanceEnded{At: c.Clock().Now()})
 		o.perform(c, o.machine.setMaintenance(false))
 		if o.heldRetry != nil {
-			o.performRetry(c, o.retry.due(o.heldRetry.timer))
+			o.performRetry(c, o.retry.handleDue(o.heldRetry.timer))
 			o.heldRetry = nil
 		}
 	}
@@ -417,34 +417,34 @@ const (
 
 func (o *orchestrator) startRebalance(c *actors.Context) {
 	run := o.run
-	o.Snapshot.began(run.Run)
+	o.Snapshot.addRun(run.Run)
 	o.log.Info("rebalance_started", "rebalance_id", run.id, "keep", run.order.Keep)
 	o.Events.Publish(cluster.RebalanceStarted{ID: run.id, RetryOf: run.retryOf, At: run.started, Who: run.order.Who, Reason: run.order.Reason})
 	pid, err := c.StartLink(rebalancer.New(o.Rebalances, run.id, run.order, c.Self(), run.state), actors.WithKind("rebalancer"))
 	if err != nil {
-		o.rebalancerDied(c, err)
+		o.handleRebalancerDied(c, err)
 		return
 	}
 	run.pid = pid
 }
 
-func (o *orchestrator) rebalancerDied(c *actors.Context, reason error) {
-	o.ended(c, o.run.crashReport(reason, o.machine.state == cluster.Stopping, c.Clock().Now()))
+func (o *orchestrator) handleRebalancerDied(c *actors.Context, reason error) {
+	o.handleRebalanceEnd(c, o.run.crashReport(reason, o.machine.state == cluster.Stopping, c.Clock().Now()))
 }
 
-// answered handles answers from the janitor and the rebalancer. A request's tag is the effect that caused it; cancelJanitor needs no action.
-func (o *orchestrator) answered(c *actors.Context, r actors.Response) {
+// handleAnswer handles answers from the janitor and the rebalancer. A request's tag is the effect that caused it; cancelJanitor needs no action.
+func (o *orchestrator) handleAnswer(c *actors.Context, r actors.Response) {
 	switch e := r.Tag.(type) {
 	case controlRebalance:
 		o.perform(c, []orchestratorEffect{answerCaller{ID: e.ID, Err: controlResult(r)}})
 	case interruptJanitor:
-		o.perform(c, o.machine.janitorInterrupted())
+		o.perform(c, o.machine.handleJanitorInterrupted())
 	case runJanitor:
 		if report, ok := r.Value.(cluster.JanitorReport); ok {
 			o.janitorReport = report
-			o.perform(c, o.machine.janitorReported(report, o.Settings.Load().JanitorInterval))
+			o.perform(c, o.machine.handleJanitorReported(report, o.Settings.Load().JanitorInterval))
 		}
-		o.perform(c, o.machine.janitorDone(r.Err))
+		o.perform(c, o.machine.handleJanitorDone(r.Err))
 	}
 }
 
@@ -455,21 +455,21 @@ func (o *orchestrator) Terminate(c *actors.Context, _ error) {
 	}
 }
 
-func (o *orchestrator) operationEnded(c *actors.Context, m operationEnded) {
+func (o *orchestrator) handleOperationEnded(c *actors.Context, m operationEnded) {
 	if m.operation.Run != "" {
-		o.finish(c, o.run.failedOver(m, c.Clock().Now()))
+		o.finish(c, o.run.completeFailoverReport(m, c.Clock().Now()))
 		return
 	}
 	if !o.callers.answer(m.operation.ID, m.value, m.err) && m.err != nil {
 		o.log.Warn("failover_failed", "err", m.err)
 	}
-	o.perform(c, o.machine.operationEnded(m.operation.ID))
+	o.perform(c, o.machine.handleOperationEnded(m.operation.ID))
 }
 
 // reportInterrupted announces the report of a rebalance that the previous orchestrator left unfinished. It has to run before the janitor, which
 // removes that rebalance's target map.
-func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Report, next *unfinished, found bool, err error) {
-	report, next, found, err = o.records.interrupted(c.Ctx(), c.Clock().Now())
+func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
+	report, next, found, err = o.records.interruptedReport(c.Ctx(), c.Clock().Now())
 	if err != nil {
 		return report, nil, false, err
 	}
@@ -480,7 +480,7 @@ func (o *orchestrator) reportInterrupted(c *actors.Context) (report cluster.Repo
 				run.state.End(&report)
 			}
 		}
-		o.Snapshot.ended(report)
+		o.Snapshot.addReport(report)
 		o.Events.Publish(cluster.RebalanceEnded{Report: report})
 	}
 	o.Snapshot.reset()

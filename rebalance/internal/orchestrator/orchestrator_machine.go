@@ -41,13 +41,13 @@ type orchestratorMachine struct {
 type orchestratorEffect interface{ isOrchestratorEffect() }
 
 type (
-	// startRebalance starts the rebalance. Its end is reported to orchestratorMachine.ended.
+	// startRebalance starts the rebalance. Its end is reported to orchestratorMachine.handleRebalanceEnd.
 	startRebalance struct{}
 	// stopRebalance stops the rebalance, and calls orchestratorMachine.stopOverdue if that takes too long.
 	stopRebalance struct{ Run string }
 	// killRebalance kills the rebalancer's process.
 	killRebalance struct{}
-	// runJanitor starts a janitor run. Its end is reported to orchestratorMachine.janitorDone.
+	// runJanitor starts a janitor run. Its end is reported to orchestratorMachine.handleJanitorDone.
 	runJanitor struct {
 		Reason string
 		// Buckets limits the run to these buckets; nil means all.
@@ -55,7 +55,7 @@ type (
 	}
 	// rescheduleJanitor replaces the time of the next periodic run.
 	rescheduleJanitor struct{ After time.Duration }
-	// cancelJanitor cancels the current run so that the next one can start. Its end is still reported to orchestratorMachine.janitorDone.
+	// cancelJanitor cancels the current run so that the next one can start. Its end is still reported to orchestratorMachine.handleJanitorDone.
 	cancelJanitor struct{}
 	// answerCaller answers a caller. If the caller asked for the janitor, the answer is its last report.
 	answerCaller struct {
@@ -86,8 +86,8 @@ const (
 	reasonInterrupted = "rebalance interrupted"
 )
 
-// automatic reports whether a janitor run was requested by the manager itself, not by a command.
-func automatic(reason string) bool {
+// isAutomatic reports whether a janitor run was requested by the manager itself, not by a command.
+func isAutomatic(reason string) bool {
 	return reason == janitor.ReasonPeriodic || reason == reasonCrashed || reason == reasonStart || reason == janitor.ReasonReturned
 }
 
@@ -97,7 +97,7 @@ func (m *orchestratorMachine) setMaintenance(on bool) []orchestratorEffect {
 	if !on {
 		return m.wantJanitor(0, reasonMaintenance)
 	}
-	if automatic(m.rerun) {
+	if isAutomatic(m.rerun) {
 		m.rerun = ""
 	}
 	return nil
@@ -109,7 +109,7 @@ func newOrchestratorMachine() *orchestratorMachine { return &orchestratorMachine
 // rebalance then waits for the janitor.
 func (m *orchestratorMachine) start(caller int, run string) (effects []orchestratorEffect, accepted bool) {
 	if m.state != cluster.Idle {
-		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}, false
+		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}, false
 	}
 	m.state, m.run, m.rerun = cluster.Rebalancing, run, ""
 	effects = []orchestratorEffect{startRebalance{}, answerCaller{ID: caller}}
@@ -123,7 +123,7 @@ func (m *orchestratorMachine) start(caller int, run string) (effects []orchestra
 // stop handles a request to stop a rebalance. A rebalance that has ended counts as stopped.
 func (m *orchestratorMachine) stop(caller int, run string) []orchestratorEffect {
 	effects := []orchestratorEffect{answerCaller{ID: caller}}
-	if m.moving() && m.run == run {
+	if m.isMoving() && m.run == run {
 		m.state = cluster.Stopping
 		effects = append(effects, stopRebalance{run})
 	}
@@ -138,13 +138,13 @@ func (m *orchestratorMachine) stopOverdue(run string) []orchestratorEffect {
 	return nil
 }
 
-// ended handles the end of the rebalance.
-func (m *orchestratorMachine) ended(run string, outcome cluster.Outcome) []orchestratorEffect {
+// handleRebalanceEnd handles the end of the rebalance.
+func (m *orchestratorMachine) handleRebalanceEnd(run string, outcome cluster.Outcome) []orchestratorEffect {
 	if m.state == cluster.Idle || m.run != run {
 		return nil
 	}
 	if m.operation.ID != 0 && m.operation.Run == run {
-		return m.operationEnded(m.operation.ID) // this is the end of a graceful failover
+		return m.handleOperationEnded(m.operation.ID) // this is the end of a graceful failover
 	}
 	m.state, m.run = cluster.Idle, ""
 	if m.waiting.ID != 0 {
@@ -161,8 +161,8 @@ func (m *orchestratorMachine) ended(run string, outcome cluster.Outcome) []orche
 	return m.next()
 }
 
-// busy returns why something cannot be done now, or nil in [cluster.Idle].
-func (m *orchestratorMachine) busy() error {
+// whyBusy returns why something cannot be done now, or nil in [cluster.Idle].
+func (m *orchestratorMachine) whyBusy() error {
 	switch m.state {
 	case cluster.Idle:
 		return nil
@@ -177,10 +177,10 @@ func (m *orchestratorMachine) busy() error {
 // wantJanitor asks for a janitor run. caller is 0 if no caller waits. buckets are the only ones to check; none means all. If the
 // janitor is running, it runs once more afterwards, because buckets that it has already checked may have changed.
 func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...string) []orchestratorEffect {
-	if caller == 0 && m.inMaintenance && automatic(reason) {
+	if caller == 0 && m.inMaintenance && isAutomatic(reason) {
 		return nil
 	}
-	if reason == janitor.ReasonOutdated && m.moving() { // that run touches no copy that a move may use
+	if reason == janitor.ReasonOutdated && m.isMoving() { // that run touches no copy that a move may use
 		m.outdated = true
 		return m.next()
 	}
@@ -194,7 +194,7 @@ func (m *orchestratorMachine) wantJanitor(caller int, reason string, buckets ...
 			}
 			return nil
 		}
-		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}
+		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}
 	}
 	if caller != 0 {
 		m.nextRunFor = append(m.nextRunFor, caller)
@@ -218,9 +218,9 @@ func (m *orchestratorMachine) runOnceMore(reason string, buckets []string) {
 	m.rerun, m.rerunOf = reason, buckets
 }
 
-// returned handles the return of a node. If its KV engine was restarted, clients are waiting, so a current janitor run is
+// handleNodeReturn handles the return of a node. If its KV engine was restarted, clients are waiting, so a current janitor run is
 // cancelled. Its callers get the report of the next one.
-func (m *orchestratorMachine) returned(restarted bool) []orchestratorEffect {
+func (m *orchestratorMachine) handleNodeReturn(restarted bool) []orchestratorEffect {
 	if restarted {
 		m.retries = restartRetries
 	}
@@ -239,8 +239,8 @@ const catchUpInterval = 2 * time.Second
 // restartRetries limits the early runs after a restart, because the janitor may be failing for a lasting reason.
 const restartRetries = 3
 
-// janitorReported handles the report of a janitor run. interval is the usual time between two runs.
-func (m *orchestratorMachine) janitorReported(report cluster.JanitorReport, interval time.Duration) []orchestratorEffect {
+// handleJanitorReported handles the report of a janitor run. interval is the usual time between two runs.
+func (m *orchestratorMachine) handleJanitorReported(report cluster.JanitorReport, interval time.Duration) []orchestratorEffect {
 	soon := slices.ContainsFunc(report.Buckets, func(b cluster.JanitorBucketReport) bool { return b.CatchingUp > 0 })
 	switch {
 	case m.rerun != "": // this run may have begun before the restart, and another one follows
@@ -256,8 +256,8 @@ func (m *orchestratorMachine) janitorReported(report cluster.JanitorReport, inte
 	return nil
 }
 
-// janitorDone handles the end of a janitor run.
-func (m *orchestratorMachine) janitorDone(err error) (effects []orchestratorEffect) {
+// handleJanitorDone handles the end of a janitor run.
+func (m *orchestratorMachine) handleJanitorDone(err error) (effects []orchestratorEffect) {
 	for _, caller := range m.thisRunFor {
 		effects = append(effects, answerCaller{ID: caller, Err: err})
 	}
@@ -267,7 +267,7 @@ func (m *orchestratorMachine) janitorDone(err error) (effects []orchestratorEffe
 
 // next starts the queued janitor run, if there is one and it may start.
 func (m *orchestratorMachine) next() []orchestratorEffect {
-	if m.outdated && m.moving() && !m.janitorRunning {
+	if m.outdated && m.isMoving() && !m.janitorRunning {
 		m.janitorRunning, m.outdated = true, false
 		return []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
 	}
@@ -292,10 +292,10 @@ type operation struct {
 }
 
 type (
-	// interruptJanitor stops the janitor if it runs. In any case orchestratorMachine.janitorInterrupted is called next.
+	// interruptJanitor stops the janitor if it runs. In any case orchestratorMachine.handleJanitorInterrupted is called next.
 	interruptJanitor struct{}
 	// startOperation starts a failover or a change of members, and answers its caller at the end. The end is reported to
-	// orchestratorMachine.operationEnded.
+	// orchestratorMachine.handleOperationEnded.
 	startOperation struct{ Operation operation }
 )
 
@@ -312,7 +312,7 @@ func (m *orchestratorMachine) failover(caller int) []orchestratorEffect {
 		return m.begin(wanted)
 	}
 	m.waiting = wanted
-	if !m.moving() {
+	if !m.isMoving() {
 		return nil
 	}
 	m.state = cluster.Stopping
@@ -322,7 +322,7 @@ func (m *orchestratorMachine) failover(caller int) []orchestratorEffect {
 // failoverAfter handles the end of a graceful failover's rebalance, and starts the failover of its nodes. It returns false if the
 // rebalance was stopped meanwhile.
 func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestratorEffect, bool) {
-	if !m.moving() || m.run != run {
+	if !m.isMoving() || m.run != run {
 		return nil, false
 	}
 	return m.begin(operation{ID: caller, State: cluster.FailingOver, Run: run}), true
@@ -331,7 +331,7 @@ func (m *orchestratorMachine) failoverAfter(caller int, run string) ([]orchestra
 // change handles a request for a change of members, which stands for any work that must run exclusively, such as a flush or an adoption.
 func (m *orchestratorMachine) change(caller int) []orchestratorEffect {
 	if m.state != cluster.Idle {
-		return []orchestratorEffect{answerCaller{ID: caller, Err: m.busy()}}
+		return []orchestratorEffect{answerCaller{ID: caller, Err: m.whyBusy()}}
 	}
 	return m.begin(operation{ID: caller, State: cluster.ChangingMembers})
 }
@@ -356,8 +356,8 @@ func (m *orchestratorMachine) beginWaiting() []orchestratorEffect {
 	return m.begin(o)
 }
 
-// janitorInterrupted is called when the janitor has stopped.
-func (m *orchestratorMachine) janitorInterrupted() []orchestratorEffect {
+// handleJanitorInterrupted is called when the janitor has stopped.
+func (m *orchestratorMachine) handleJanitorInterrupted() []orchestratorEffect {
 	if m.operation.ID == 0 || m.begun {
 		return nil
 	}
@@ -365,8 +365,8 @@ func (m *orchestratorMachine) janitorInterrupted() []orchestratorEffect {
 	return []orchestratorEffect{startOperation{m.operation}}
 }
 
-// operationEnded handles the end of a failover or change.
-func (m *orchestratorMachine) operationEnded(id int) []orchestratorEffect {
+// handleOperationEnded handles the end of a failover or change.
+func (m *orchestratorMachine) handleOperationEnded(id int) []orchestratorEffect {
 	if m.operation.ID == 0 || m.operation.ID != id {
 		return nil
 	}
@@ -388,14 +388,14 @@ type controlRebalance struct {
 
 func (controlRebalance) isOrchestratorEffect() {}
 
-// moving reports whether a rebalance is running and not being stopped.
-func (m *orchestratorMachine) moving() bool {
+// isMoving reports whether a rebalance is running and not being stopped.
+func (m *orchestratorMachine) isMoving() bool {
 	return m.state == cluster.Rebalancing || m.state == cluster.Paused
 }
 
 // control passes a command to a rebalance, unless that is being stopped.
 func (m *orchestratorMachine) control(caller int, run string, command rebalancer.Command) []orchestratorEffect {
-	if !m.moving() || m.run != run {
+	if !m.isMoving() || m.run != run {
 		return []orchestratorEffect{answerCaller{ID: caller, Err: cluster.ErrNotRunning}}
 	}
 	if pause, ok := command.(rebalancer.PauseMoves); ok {

@@ -26,13 +26,13 @@ func starting(m *orchestratorMachine, caller int, run string) []orchestratorEffe
 func TestStoppingARebalanceThatHasEndedChangesNothing(t *testing.T) {
 	m := newOrchestratorMachine()
 	m.start(1, "r1")
-	assert.Empty(t, m.ended("r1", cluster.Complete))
+	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Complete))
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.stop(2, "r1"))
 	assert.Equal(t, cluster.Idle, m.state)
 	m.start(3, "r2")
 	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 4}}, m.stop(4, "r1"), "not the one that runs")
 	assert.Equal(t, cluster.Rebalancing, m.state)
-	assert.Empty(t, m.ended("r1", cluster.Stopped))
+	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Stopped))
 	assert.Equal(t, cluster.Rebalancing, m.state)
 }
 
@@ -43,35 +43,35 @@ func TestRequestsDuringAJanitorRunCauseOneMoreRun(t *testing.T) {
 	assert.Empty(t, m.wantJanitor(0, reasonCrashed))
 	assert.Empty(t, m.wantJanitor(0, janitor.ReasonPeriodic), "a periodic run is skipped while the janitor runs")
 	broken := errors.New("broken")
-	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1, Err: broken}, runJanitor{Reason: reasonCrashed}}, m.janitorDone(broken))
-	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.janitorDone(nil))
-	assert.Empty(t, m.janitorDone(nil))
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1, Err: broken}, runJanitor{Reason: reasonCrashed}}, m.handleJanitorDone(broken))
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 2}}, m.handleJanitorDone(nil))
+	assert.Empty(t, m.handleJanitorDone(nil))
 }
 
 func TestAFailedRunAfterARestartIsRepeatedAFewTimes(t *testing.T) {
 	m := newOrchestratorMachine()
 	failed := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{Errs: []error{errors.New("broken")}}}}
-	assert.Empty(t, m.janitorReported(failed, time.Minute), "no engine has restarted")
-	m.returned(true)
+	assert.Empty(t, m.handleJanitorReported(failed, time.Minute), "no engine has restarted")
+	m.handleNodeReturn(true)
 	for range restartRetries {
-		assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.janitorReported(failed, time.Minute))
+		assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.handleJanitorReported(failed, time.Minute))
 	}
-	assert.Empty(t, m.janitorReported(failed, time.Minute))
+	assert.Empty(t, m.handleJanitorReported(failed, time.Minute))
 
-	m.returned(true)
-	m.janitorReported(cluster.JanitorReport{}, time.Minute)
-	m.janitorDone(nil)
-	assert.NotEmpty(t, m.janitorReported(failed, time.Minute), "the successful run began before the restart")
-	m.janitorReported(cluster.JanitorReport{}, time.Minute)
-	assert.Empty(t, m.janitorReported(failed, time.Minute), "the restart has been dealt with")
+	m.handleNodeReturn(true)
+	m.handleJanitorReported(cluster.JanitorReport{}, time.Minute)
+	m.handleJanitorDone(nil)
+	assert.NotEmpty(t, m.handleJanitorReported(failed, time.Minute), "the successful run began before the restart")
+	m.handleJanitorReported(cluster.JanitorReport{}, time.Minute)
+	assert.Empty(t, m.handleJanitorReported(failed, time.Minute), "the restart has been dealt with")
 }
 
 func TestTheJanitorRunsSoonerWhileReplicasCatchUp(t *testing.T) {
 	m := newOrchestratorMachine()
 	behind := cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}, {CatchingUp: 1}}}
-	assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.janitorReported(behind, time.Minute))
-	assert.Empty(t, m.janitorReported(behind, time.Second), "it runs sooner anyway")
-	assert.Empty(t, m.janitorReported(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}}}, time.Minute))
+	assert.Equal(t, []orchestratorEffect{rescheduleJanitor{2 * time.Second}}, m.handleJanitorReported(behind, time.Minute))
+	assert.Empty(t, m.handleJanitorReported(behind, time.Second), "it runs sooner anyway")
+	assert.Empty(t, m.handleJanitorReported(cluster.JanitorReport{Buckets: []cluster.JanitorBucketReport{{}}}, time.Minute))
 }
 
 // The run for a new bucket skips the others. Otherwise creating a hundred buckets would take five thousand checks.
@@ -80,15 +80,15 @@ func TestTheJanitorChecksOnlyTheBucketsThatAReasonConcerns(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{reasonCreated, []string{"a"}}}, m.wantJanitor(1, reasonCreated, "a"))
 	m.wantJanitor(2, reasonCreated, "b")
 	m.wantJanitor(3, reasonCreated, "c")
-	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1}, runJanitor{reasonCreated, []string{"b", "c"}}}, m.janitorDone(nil))
+	assert.Equal(t, []orchestratorEffect{answerCaller{ID: 1}, runJanitor{reasonCreated, []string{"b", "c"}}}, m.handleJanitorDone(nil))
 	m.wantJanitor(0, reasonCrashed)
 	m.wantJanitor(4, reasonCreated, "d")
-	assert.Equal(t, runJanitor{Reason: reasonCreated}, m.janitorDone(nil)[2], "a lost link may concern all")
+	assert.Equal(t, runJanitor{Reason: reasonCreated}, m.handleJanitorDone(nil)[2], "a lost link may concern all")
 	m.wantJanitor(5, reasonCreated, "e")
 	m.failover(6)
-	m.janitorInterrupted()
-	m.janitorDone(nil)
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonFailover}}, m.operationEnded(6))
+	m.handleJanitorInterrupted()
+	m.handleJanitorDone(nil)
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonFailover}}, m.handleOperationEnded(6))
 }
 
 // TestEveryCallerIsAnsweredOnce plays random sequences of events until nothing is running.
@@ -116,11 +116,11 @@ func TestEveryCallerIsAnsweredOnce(t *testing.T) {
 		end := func() {
 			run := running
 			running = ""
-			perform(m.ended(run, rapid.SampledFrom([]cluster.Outcome{cluster.Complete, cluster.Stopped, cluster.Failed}).Draw(t, "outcome")))
+			perform(m.handleRebalanceEnd(run, rapid.SampledFrom([]cluster.Outcome{cluster.Complete, cluster.Stopped, cluster.Failed}).Draw(t, "outcome")))
 		}
 		cleaned := func() {
 			cleaning = false
-			perform(m.janitorDone(nil))
+			perform(m.handleJanitorDone(nil))
 		}
 		for id := 1; id <= 40; id++ {
 			switch rapid.IntRange(0, 5).Draw(t, "event") {
@@ -164,7 +164,7 @@ func TestAFailoverStopsAPausedRebalance(t *testing.T) {
 	m.control(2, "r1", rebalancer.PauseMoves{Paused: true})
 	assert.Equal(t, []orchestratorEffect{stopRebalance{"r1"}}, m.failover(3))
 	assert.Equal(t, cluster.Stopping, m.state)
-	assert.Equal(t, []orchestratorEffect{interruptJanitor{}}, m.ended("r1", cluster.Stopped))
+	assert.Equal(t, []orchestratorEffect{interruptJanitor{}}, m.handleRebalanceEnd("r1", cluster.Stopped))
 
 	m = newOrchestratorMachine()
 	m.start(1, "r1")
@@ -187,10 +187,10 @@ var orchestratorStates = map[string]func(m *orchestratorMachine){
 	"stopping":                 func(m *orchestratorMachine) { m.start(1, "r1"); m.stop(2, "r1") },
 	"stopping, failover waits": func(m *orchestratorMachine) { m.start(1, "r1"); m.failover(2) },
 	"failing over, not begun":  func(m *orchestratorMachine) { m.failover(1) },
-	"failing over":             func(m *orchestratorMachine) { m.failover(1); m.janitorInterrupted() },
-	"failing over, gracefully": func(m *orchestratorMachine) { m.start(1, "r1"); m.failoverAfter(2, "r1"); m.janitorInterrupted() },
-	"changing":                 func(m *orchestratorMachine) { m.change(1); m.janitorInterrupted() },
-	"changing, failover waits": func(m *orchestratorMachine) { m.change(1); m.janitorInterrupted(); m.failover(2) },
+	"failing over":             func(m *orchestratorMachine) { m.failover(1); m.handleJanitorInterrupted() },
+	"failing over, gracefully": func(m *orchestratorMachine) { m.start(1, "r1"); m.failoverAfter(2, "r1"); m.handleJanitorInterrupted() },
+	"changing":                 func(m *orchestratorMachine) { m.change(1); m.handleJanitorInterrupted() },
+	"changing, failover waits": func(m *orchestratorMachine) { m.change(1); m.handleJanitorInterrupted(); m.failover(2) },
 }
 
 var errCleaning = errors.New("janitor")
@@ -205,9 +205,9 @@ var orchestratorEvents = []transition[*orchestratorMachine, orchestratorEffect]{
 		return m.control(50, "r1", rebalancer.PauseMoves{Paused: true})
 	}},
 	{"resume", func(m *orchestratorMachine) []orchestratorEffect { return m.control(50, "r1", rebalancer.PauseMoves{}) }},
-	{"complete", func(m *orchestratorMachine) []orchestratorEffect { return m.ended("r1", cluster.Complete) }},
-	{"failed", func(m *orchestratorMachine) []orchestratorEffect { return m.ended("r1", cluster.Failed) }},
-	{"stopped", func(m *orchestratorMachine) []orchestratorEffect { return m.ended("r1", cluster.Stopped) }},
+	{"complete", func(m *orchestratorMachine) []orchestratorEffect { return m.handleRebalanceEnd("r1", cluster.Complete) }},
+	{"failed", func(m *orchestratorMachine) []orchestratorEffect { return m.handleRebalanceEnd("r1", cluster.Failed) }},
+	{"stopped", func(m *orchestratorMachine) []orchestratorEffect { return m.handleRebalanceEnd("r1", cluster.Stopped) }},
 	{"failover", func(m *orchestratorMachine) []orchestratorEffect { return m.failover(50) }},
 	{"give up", func(m *orchestratorMachine) []orchestratorEffect { e, _ := m.failoverAfter(50, "r1"); return e }},
 	{"change", func(m *orchestratorMachine) []orchestratorEffect { return m.change(50) }},
@@ -218,10 +218,10 @@ var orchestratorEvents = []transition[*orchestratorMachine, orchestratorEffect]{
 		if !m.janitorRunning {
 			return nil
 		}
-		return m.janitorDone(errCleaning)
+		return m.handleJanitorDone(errCleaning)
 	}},
-	{"janitor interrupted", (*orchestratorMachine).janitorInterrupted},
-	{"operation ended", func(m *orchestratorMachine) []orchestratorEffect { return m.operationEnded(m.operation.ID) }},
+	{"janitor interrupted", (*orchestratorMachine).handleJanitorInterrupted},
+	{"operation ended", func(m *orchestratorMachine) []orchestratorEffect { return m.handleOperationEnded(m.operation.ID) }},
 }
 
 // effectText is an effect in a few words.
@@ -261,12 +261,12 @@ func TestOutdatedCopiesDoNotWaitForARebalance(t *testing.T) {
 	want := []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}
 	m := newOrchestratorMachine()
 	m.start(1, "r1")
-	assert.Empty(t, m.returned(false))
+	assert.Empty(t, m.handleNodeReturn(false))
 	assert.Equal(t, want, m.wantJanitor(0, janitor.ReasonOutdated))
 	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Equal(t, want, m.janitorDone(nil), "the first run may have missed the second node")
-	assert.Empty(t, m.ended("r1", cluster.Complete))
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonReturned}}, m.janitorDone(nil))
+	assert.Equal(t, want, m.handleJanitorDone(nil), "the first run may have missed the second node")
+	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Complete))
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonReturned}}, m.handleJanitorDone(nil))
 }
 
 func TestAMaintenanceWindowSuspendsAutomaticJanitorRuns(t *testing.T) {
@@ -274,22 +274,22 @@ func TestAMaintenanceWindowSuspendsAutomaticJanitorRuns(t *testing.T) {
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonStart}}, m.wantJanitor(0, reasonStart))
 	assert.Empty(t, m.wantJanitor(0, reasonCrashed))
 	assert.Empty(t, m.setMaintenance(true))
-	assert.Empty(t, m.janitorDone(nil), "nobody has asked for the next run")
+	assert.Empty(t, m.handleJanitorDone(nil), "nobody has asked for the next run")
 	for _, reason := range []string{janitor.ReasonPeriodic, reasonCrashed, reasonStart} {
 		assert.Empty(t, m.wantJanitor(0, reason))
 	}
-	assert.Empty(t, m.returned(true))
+	assert.Empty(t, m.handleNodeReturn(true))
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonOutdated}}, m.wantJanitor(0, janitor.ReasonOutdated))
 	assert.Empty(t, m.wantJanitor(1, janitor.ReasonDemand))
 	assert.Empty(t, m.wantJanitor(0, janitor.ReasonOutdated))
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.janitorDone(nil), "a caller gets a full run")
-	m.janitorDone(nil)
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.handleJanitorDone(nil), "a caller gets a full run")
+	m.handleJanitorDone(nil)
 	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: janitor.ReasonDemand}}, m.wantJanitor(1, janitor.ReasonDemand))
-	m.janitorDone(nil)
+	m.handleJanitorDone(nil)
 	m.start(2, "r1")
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailed}}, m.ended("r1", cluster.Failed), "it cleans up what a command has left")
-	m.janitorDone(nil)
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonFailed}}, m.handleRebalanceEnd("r1", cluster.Failed), "it cleans up what a command has left")
+	m.handleJanitorDone(nil)
 	m.start(3, "r2")
 	assert.Empty(t, m.setMaintenance(false), "the rebalance comes first")
-	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonMaintenance}}, m.ended("r2", cluster.Complete))
+	assert.Equal(t, []orchestratorEffect{runJanitor{Reason: reasonMaintenance}}, m.handleRebalanceEnd("r2", cluster.Complete))
 }

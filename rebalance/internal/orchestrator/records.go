@@ -45,7 +45,7 @@ type runningRecord struct {
 	Schema int            `json:"schema"`
 	Report cluster.Report `json:"report"`
 	// Unfinished has the state that the next manager needs to continue the rebalance, if that is possible.
-	Unfinished *unfinished `json:"unfinished,omitempty"`
+	Unfinished *unfinishedRebalance `json:"unfinished,omitempty"`
 }
 
 // reportKey sorts by the time at which the rebalance began, as earlier releases expect.
@@ -54,7 +54,7 @@ func reportKey(r cluster.Report) string {
 }
 
 // records are the reports and the running rebalance in the store. Reports are saved in the background, so that no process waits
-// for a disk, and saving goes on if a process ends.
+// for a disk, and saving continues if a process ends.
 type records struct {
 	*Parts
 	saving sync.WaitGroup
@@ -101,11 +101,11 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	if err != nil {
 		return err
 	}
-	entries, err := r.stored(ctx)
+	entries, err := r.storedReports(ctx)
 	if err != nil {
 		return err
 	}
-	for _, old := range entries[:max(len(entries)-keptReports, 0)] {
+	for _, old := range entries[:max(len(entries)-maxReports, 0)] {
 		if err := r.Store.Delete(ctx, old.Key, old.Revision); err != nil && !errors.Is(err, store.ErrConflict) {
 			return err
 		}
@@ -113,8 +113,8 @@ func (r *records) saveReport(ctx context.Context, report cluster.Report) error {
 	return nil
 }
 
-// stored lists the reports in the order in which they were written. Their times may be from different clocks.
-func (r *records) stored(ctx context.Context) ([]store.Entry, error) {
+// storedReports lists the reports in the order in which they were written. Their times may be from different clocks.
+func (r *records) storedReports(ctx context.Context) ([]store.Entry, error) {
 	entries, err := r.Store.List(ctx, reportPrefix)
 	slices.SortStableFunc(entries, func(a, b store.Entry) int { return cmp.Compare(a.Revision, b.Revision) })
 	return entries, err
@@ -137,7 +137,7 @@ func (r *records) put(ctx context.Context, key string, value []byte) error {
 // since nothing depends on them.
 func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 	reports := r.Snapshot.View().Reports
-	entries, err := r.stored(ctx)
+	entries, err := r.storedReports(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -152,11 +152,11 @@ func (r *records) reports(ctx context.Context) ([]cluster.Report, error) {
 		stored.Report.Err = catalog.Errors.Decode(stored.Err)
 		reports = append(reports, stored.Report)
 	}
-	return reports[:min(len(reports), keptReports)], nil
+	return reports[:min(len(reports), maxReports)], nil
 }
 
 // saveRunning records that a rebalance runs. next is nil if another manager could not continue it.
-func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *unfinished) error {
+func (r *records) saveRunning(ctx context.Context, report cluster.Report, next *unfinishedRebalance) error {
 	value, err := json.Marshal(runningRecord{Schema: recordSchema, Report: report, Unfinished: next})
 	if err != nil {
 		return err
@@ -200,7 +200,7 @@ func (r *records) Update(ctx context.Context, report cluster.Report) error {
 }
 
 // recordCommand records the effect of a command to the rebalance, so that the next manager follows it too.
-func (r *records) recordCommand(ctx context.Context, id string, set func(*unfinished)) error {
+func (r *records) recordCommand(ctx context.Context, id string, set func(*unfinishedRebalance)) error {
 	return r.editRunning(ctx, id, func(record *runningRecord) {
 		if record.Unfinished != nil {
 			set(record.Unfinished)
@@ -280,10 +280,10 @@ func (r *records) clearRunning(ctx context.Context, id string) error {
 	}
 }
 
-// interrupted turns the record of a rebalance that the last orchestrator left behind into a report. This has to happen first:
+// interruptedReport turns the record of a rebalance that the last orchestrator left behind into a report. This has to happen first:
 // after the janitor's run, the maps no longer show how far the rebalance got. next is what to continue, or nil if the rebalance
 // should not be continued. found is false if there is nothing new to report.
-func (r *records) interrupted(ctx context.Context, now time.Time) (report cluster.Report, next *unfinished, found bool, err error) {
+func (r *records) interruptedReport(ctx context.Context, now time.Time) (report cluster.Report, next *unfinishedRebalance, found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, catalog.RecordLimit)
 	defer cancel()
 	record, recorded, err := r.running(ctx)
@@ -360,8 +360,8 @@ func (r *records) chainsLeft(ctx context.Context, bucket string) (target vbmap.M
 // If every node has an agent, replication survives the loss of the manager, and so does a rebalance: the next manager restarts it from the
 // record of the running rebalance.
 
-// unfinished has the state that the next manager needs to restart a rebalance.
-type unfinished struct {
+// unfinishedRebalance has the state that the next manager needs to restart a rebalance.
+type unfinishedRebalance struct {
 	// Keep, Buckets, Graceful and Remove are as in [rebalancer.Order]. Keep names the nodes, because others may have been added
 	// since.
 	Keep     []string `json:"keep,omitempty"`
@@ -393,8 +393,8 @@ type unfinished struct {
 const maxFruitless = 3
 
 // newUnfinished describes a rebalance that has just begun.
-func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinished {
-	u := &unfinished{
+func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinishedRebalance {
+	u := &unfinishedRebalance{
 		Keep: request.Keep, Buckets: request.Buckets, Graceful: request.Graceful, Remove: request.Remove, Targets: maps.Clone(request.Targets),
 		First: request.First, Fruitless: request.Fruitless, Paused: request.Paused,
 		RebuildOnly: request.RebuildOnly, Leaving: request.Avoid.Leaving,
@@ -412,7 +412,7 @@ func newUnfinished(request rebalancer.Order, report cluster.Report) *unfinished 
 }
 
 // order returns the order that starts the rebalance again.
-func (u *unfinished) order(report cluster.Report) rebalancer.Order {
+func (u *unfinishedRebalance) order(report cluster.Report) rebalancer.Order {
 	order := rebalancer.Order{
 		Request:  cluster.Request{Keep: u.Keep, Buckets: u.Buckets, Remove: u.Remove, Who: report.Who, Reason: report.Reason},
 		Graceful: u.Graceful, Targets: u.Targets, Fruitless: u.Fruitless, Paused: u.Paused,
@@ -424,7 +424,7 @@ func (u *unfinished) order(report cluster.Report) rebalancer.Order {
 }
 
 // setTarget records the map that the rebalance was moving a bucket to.
-func (u *unfinished) setTarget(bucket string, target vbmap.Map) {
+func (u *unfinishedRebalance) setTarget(bucket string, target vbmap.Map) {
 	if target == nil || len(u.Graceful) > 0 { // the target of a graceful failover follows from the map
 		return
 	}
@@ -435,7 +435,7 @@ func (u *unfinished) setTarget(bucket string, target vbmap.Map) {
 }
 
 // shouldRestart updates Fruitless, and reports whether to restart the rebalance. report says how far it got before it was interrupted.
-func (u *unfinished) shouldRestart(report cluster.Report) bool {
+func (u *unfinishedRebalance) shouldRestart(report cluster.Report) bool {
 	u.Fruitless++
 	if report.Moves > 0 {
 		u.Fruitless = 0

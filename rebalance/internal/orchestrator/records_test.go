@@ -35,8 +35,8 @@ func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	require.NoError(t, r.saveRunning(t.Context(), before, nil))
 	next := newRun(nil, nil)
 	next.started = time.Now()
-	r.Snapshot.began(next)
-	report, _, found, err := r.interrupted(t.Context(), time.Now())
+	r.Snapshot.addRun(next)
+	report, _, found, err := r.interruptedReport(t.Context(), time.Now())
 	require.NoError(t, err)
 	require.True(t, found)
 	assert.Equal(t, next.ID(), report.ID)
@@ -44,7 +44,7 @@ func TestAStaleRecordDoesNotHideAnInterruptedRebalance(t *testing.T) {
 	_, left, err := r.running(t.Context())
 	require.NoError(t, err)
 	assert.False(t, left)
-	_, _, found, err = r.interrupted(t.Context(), time.Now())
+	_, _, found, err = r.interruptedReport(t.Context(), time.Now())
 	require.NoError(t, err)
 	assert.False(t, found, "it is only reported once")
 }
@@ -79,7 +79,7 @@ func TestAnInterruptedRebalanceCountsNoMoveTwice(t *testing.T) {
 	r := recordsIn(t)
 	left := cluster.Report{ID: "r1", MovesPlanned: 5, Moves: 5, Buckets: []cluster.BucketReport{{Name: "done", MovesPlanned: 5, Moves: 5}}}
 	require.NoError(t, r.saveRunning(t.Context(), left, nil))
-	report, _, found, err := r.interrupted(t.Context(), time.Now())
+	report, _, found, err := r.interruptedReport(t.Context(), time.Now())
 	require.NoError(t, err)
 	require.True(t, found)
 	assert.Equal(t, 5, report.Moves)
@@ -120,7 +120,7 @@ func TestTheRecordOfARunningRebalanceListsNoMoves(t *testing.T) {
 
 func TestStoredRebalancesAndHealingAreReadWithoutLoss(t *testing.T) {
 	wiretest.Check(t, "testdata/records.txt", []wiretest.Message{
-		wiretest.Of("unfinished", unfinished{}),
+		wiretest.Of("unfinished", unfinishedRebalance{}),
 		wiretest.Of("healing", catalog.Healing{}),
 	})
 }

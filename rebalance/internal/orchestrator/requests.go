@@ -37,7 +37,7 @@ type Parts struct {
 	Members  *catalog.Members
 	Buckets  *catalog.Buckets
 
-	Age          *nodes.StoreAge
+	Staleness    *nodes.Staleness
 	Workers      *nodes.Workers
 	Creator      *nodes.Creator
 	Demoter      *nodes.Demoter
@@ -103,7 +103,7 @@ func (c *Control) call(ctx context.Context, msg any) error {
 	return err
 }
 
-// Exclusively makes a change while no other operation runs. It fails if one is running. The change goes on if ctx ends.
+// Exclusively makes a change while no other operation runs. It fails if one is running. The change continues if ctx ends.
 func (c *Control) Exclusively(ctx context.Context, change func(ctx context.Context) error) error {
 	return c.call(ctx, operationCall{work: func(ctx context.Context) (any, error) { return nil, change(ctx) }})
 }
@@ -183,7 +183,7 @@ func (c *Control) run(ctx context.Context, order rebalancer.Order) (*Run, error)
 		return nil, err
 	}
 	if c.Resumes() {
-		// Once this call has returned, the next manager must be able to continue the rebalance. If the wait fails, it has started all the same.
+		// Once this call has returned, the next manager must be able to continue the rebalance. If the wait fails, it has started anyway.
 		_, _ = run.await(ctx, true)
 	}
 	return run, nil
@@ -233,7 +233,7 @@ func (c *Control) Plan(ctx context.Context, request cluster.Request) (*cluster.P
 	if request.Plan != nil {
 		return request.Plan, c.Planner.Check(ctx, request.Plan)
 	}
-	if err := c.idle(ctx); err != nil {
+	if err := c.checkIdle(ctx); err != nil {
 		return nil, err
 	}
 	return c.Planner.Make(ctx, request)
@@ -247,8 +247,8 @@ func (c *Control) PendingRetry(ctx context.Context) (*cluster.PendingRetry, erro
 // CancelRetry implements Cluster.CancelRetry.
 func (c *Control) CancelRetry(ctx context.Context) error { return c.call(ctx, cancelRetryCall{}) }
 
-// idle returns an error while a rebalance, a failover or a change of members is running.
-func (c *Control) idle(ctx context.Context) error { return c.call(ctx, idleCall{}) }
+// checkIdle returns an error while a rebalance, a failover or a change of members is running.
+func (c *Control) checkIdle(ctx context.Context) error { return c.call(ctx, idleCall{}) }
 
 // KeepThrottle implements Cluster.KeepThrottle.
 func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) error {
@@ -259,7 +259,7 @@ func (c *Control) KeepThrottle(ctx context.Context, throttle cluster.Throttle) e
 	err := c.Members.Change(ctx, func(doc *catalog.ClusterDocument) error {
 		doc.Throttle = nil
 		if throttle != configured {
-			doc.Throttle = &catalog.KeptThrottle{Throttle: throttle, Instead: configured}
+			doc.Throttle = &catalog.StoredThrottle{Throttle: throttle, Instead: configured}
 		}
 		return nil
 	})

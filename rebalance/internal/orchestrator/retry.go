@@ -25,17 +25,17 @@ func (o *orchestrator) considerRetry(c *actors.Context, request rebalancer.Order
 	if len(request.Keep) == 0 && len(request.Graceful) == 0 {
 		request.Keep = report.Nodes.Keep
 	}
-	o.performRetry(c, o.retry.ended(report.ID, report.Outcome, request, report.Type))
+	o.performRetry(c, o.retry.handleRebalanceEnd(report.ID, report.Outcome, request, report.Type))
 }
 
 // resume restarts a rebalance that the previous manager left unfinished.
-func (o *orchestrator) resume(c *actors.Context, report cluster.Report, u *unfinished) {
+func (o *orchestrator) resume(c *actors.Context, report cluster.Report, u *unfinishedRebalance) {
 	if u.Throttle != nil {
 		o.Throttle.Store(u.Throttle)
 	}
 	o.inherited = report.ID
 	o.log.Info("rebalance_goes_on", "rebalance_id", report.ID)
-	o.performRetry(c, o.retry.interrupted(retryOperation{
+	o.performRetry(c, o.retry.handleInterrupted(retryOperation{
 		First: cmp.Or(u.First, report.ID), Request: u.order(report), Type: report.Type, Check: u.Check,
 	}))
 }
@@ -79,9 +79,9 @@ func (o *orchestrator) performRetry(c *actors.Context, effects []retryEffect) {
 func (o *orchestrator) startRetry(c *actors.Context, op retryOperation) {
 	run := &runningRebalance{Run: newRun(c.Self(), o.Parts), order: op.Request}
 	run.retryOf, run.order.First = op.First, op.First
-	o.retry.retrying(run.id)
+	o.retry.recordRetry(run.id)
 	if !o.start(c, o.callers.newID(), run) {
-		o.performRetry(c, o.retry.refused())
+		o.performRetry(c, o.retry.handleRefusal())
 	} else if run.order.Paused {
 		o.perform(c, o.machine.control(o.callers.newID(), run.id, rebalancer.PauseMoves{Paused: true}))
 	}

@@ -55,14 +55,14 @@ const (
 type retryEffect interface{ isRetryEffect() }
 
 type (
-	// readRetryCheck reads the state of the cluster. The result goes to retryMachine.checked.
+	// readRetryCheck reads the state of the cluster. The result goes to retryMachine.handleCheck.
 	readRetryCheck struct{ Request rebalancer.Order }
-	// armRetry calls retryMachine.due after the delay.
+	// armRetry calls retryMachine.handleDue after the delay.
 	armRetry struct {
 		After time.Duration
 		Timer int
 	}
-	// startRetry starts the rebalance again. The process calls retryMachine.retrying, and then started or refused.
+	// startRetry starts the rebalance again. The process calls retryMachine.recordRetry, and then started or refused.
 	startRetry struct{ Operation retryOperation }
 	// retryGivenUp reports that there will be no further retry.
 	retryGivenUp struct {
@@ -89,8 +89,8 @@ func newRetryMachine(config cluster.RetryConfig) *retryMachine {
 	return &retryMachine{config: config, state: cluster.RetryNotPending}
 }
 
-// ended handles the end of a rebalance.
-func (m *retryMachine) ended(run string, outcome cluster.Outcome, request rebalancer.Order, kind cluster.RebalanceType) []retryEffect {
+// handleRebalanceEnd handles the end of a rebalance.
+func (m *retryMachine) handleRebalanceEnd(run string, outcome cluster.Outcome, request rebalancer.Order, kind cluster.RebalanceType) []retryEffect {
 	mine := m.state == cluster.RetryInProgress && run == m.run
 	if outcome != cluster.Failed || request.Plan != nil || !m.config.Enabled {
 		if mine {
@@ -110,9 +110,9 @@ func (m *retryMachine) ended(run string, outcome cluster.Outcome, request rebala
 	return m.schedule()
 }
 
-// interrupted handles a rebalance that the last manager left behind. It restarts at once, even if failed rebalances
+// handleInterrupted handles a rebalance that the last manager left behind. It restarts at once, even if failed rebalances
 // are not retried. This does not count as an attempt.
-func (m *retryMachine) interrupted(o retryOperation) []retryEffect {
+func (m *retryMachine) handleInterrupted(o retryOperation) []retryEffect {
 	m.wanted, m.state = o, cluster.RetryPending
 	m.wanted.Interrupted = true
 	m.timer++
@@ -125,8 +125,8 @@ func (m *retryMachine) schedule() []retryEffect {
 	return []retryEffect{armRetry{After: m.config.After, Timer: m.timer}}
 }
 
-// checked handles the state of the cluster, either at the failure or before the retry.
-func (m *retryMachine) checked(check retryCheck, err error) []retryEffect {
+// handleCheck handles the state of the cluster, either at the failure or before the retry.
+func (m *retryMachine) handleCheck(check retryCheck, err error) []retryEffect {
 	checking := m.checking
 	m.checking = notChecking
 	switch {
@@ -148,8 +148,8 @@ func (m *retryMachine) checked(check retryCheck, err error) []retryEffect {
 	return []retryEffect{startRetry{now}}
 }
 
-// due handles the end of the delay.
-func (m *retryMachine) due(timer int) []retryEffect {
+// handleDue handles the end of the delay.
+func (m *retryMachine) handleDue(timer int) []retryEffect {
 	if m.state != cluster.RetryPending || timer != m.timer || m.checking != notChecking {
 		return nil
 	}
@@ -157,14 +157,14 @@ func (m *retryMachine) due(timer int) []retryEffect {
 	return []retryEffect{readRetryCheck{m.wanted.Request}}
 }
 
-// retrying records which run retries the operation.
-func (m *retryMachine) retrying(run string) { m.state, m.run = cluster.RetryInProgress, run }
+// recordRetry records which run retries the operation.
+func (m *retryMachine) recordRetry(run string) { m.state, m.run = cluster.RetryInProgress, run }
 
-// refused handles a retry that could not start.
-func (m *retryMachine) refused() []retryEffect { return m.drop(retryRefused) }
+// handleRefusal handles a retry that could not start.
+func (m *retryMachine) handleRefusal() []retryEffect { return m.drop(retryRefused) }
 
-// started handles the start of a rebalance. Any but the retry itself cancels the retry.
-func (m *retryMachine) started(run string) []retryEffect {
+// handleStarted handles the start of a rebalance. Any but the retry itself cancels the retry.
+func (m *retryMachine) handleStarted(run string) []retryEffect {
 	if m.state == cluster.RetryInProgress && run == m.run {
 		return nil
 	}
@@ -180,7 +180,7 @@ func (m *retryMachine) configure(config cluster.RetryConfig) []retryEffect {
 	return m.cancel()
 }
 
-// cancel drops the pending retry. If it is already running it goes on, but is not retried again.
+// cancel drops the pending retry. If it is already running it continues, but is not retried again.
 func (m *retryMachine) cancel() []retryEffect {
 	if m.state == cluster.RetryNotPending && m.checking == notChecking {
 		return nil

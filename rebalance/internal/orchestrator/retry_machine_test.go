@@ -18,20 +18,22 @@ func TestRetryTransitions(t *testing.T) {
 	type machine = *retryMachine
 	request := rebalancer.Order{Request: cluster.Request{Keep: []string{"n0", "n1"}}}
 	check := retryCheck{Buckets: "orders u1 1"}
-	failed := func(m machine) { m.ended("r1", cluster.Failed, request, cluster.NormalRebalance) }
-	pending := func(m machine) { failed(m); m.checked(check, nil) }
-	due := func(m machine) { m.due(m.timer) }
-	starting := func(m machine) { pending(m); due(m); m.checked(check, nil) }
-	running := func(m machine) { starting(m); m.retrying("r2") }
+	failed := func(m machine) { m.handleRebalanceEnd("r1", cluster.Failed, request, cluster.NormalRebalance) }
+	pending := func(m machine) { failed(m); m.handleCheck(check, nil) }
+	due := func(m machine) { m.handleDue(m.timer) }
+	starting := func(m machine) { pending(m); due(m); m.handleCheck(check, nil) }
+	running := func(m machine) { starting(m); m.recordRetry("r2") }
 	another := func(outcome cluster.Outcome, request rebalancer.Order) func(machine) []retryEffect {
-		return func(m machine) []retryEffect { return m.ended("r9", outcome, request, cluster.NormalRebalance) }
+		return func(m machine) []retryEffect {
+			return m.handleRebalanceEnd("r9", outcome, request, cluster.NormalRebalance)
+		}
 	}
 	own := func(outcome cluster.Outcome) func(machine) []retryEffect {
 		return func(m machine) []retryEffect {
 			if m.state != cluster.RetryInProgress {
 				return nil
 			}
-			return m.ended(m.run, outcome, request, cluster.NormalRebalance)
+			return m.handleRebalanceEnd(m.run, outcome, request, cluster.NormalRebalance)
 		}
 	}
 	transitions[machine, retryEffect]{
@@ -46,7 +48,13 @@ func TestRetryTransitions(t *testing.T) {
 			"due, then cancelled": func(m machine) { pending(m); due(m); m.cancel() },
 			"starting":            starting,
 			"in progress":         running,
-			"in the last attempt": func(m machine) { running(m); own(cluster.Failed)(m); due(m); m.checked(check, nil); m.retrying("r3") },
+			"in the last attempt": func(m machine) {
+				running(m)
+				own(cluster.Failed)(m)
+				due(m)
+				m.handleCheck(check, nil)
+				m.recordRetry("r3")
+			},
 		},
 		events: []transition[machine, retryEffect]{
 			{"the retry fails", own(cluster.Failed)},
@@ -56,24 +64,24 @@ func TestRetryTransitions(t *testing.T) {
 			{"another completes", another(cluster.Complete, request)},
 			{"another is stopped", another(cluster.Stopped, request)},
 			{"a plan fails", another(cluster.Failed, rebalancer.Order{Request: cluster.Request{Plan: &cluster.Plan{}}})},
-			{"the cluster is as it was", func(m machine) []retryEffect { return m.checked(check, nil) }},
-			{"the cluster has changed", func(m machine) []retryEffect { return m.checked(retryCheck{Buckets: "orders u2 1"}, nil) }},
-			{"the cluster cannot be read", func(m machine) []retryEffect { return m.checked(retryCheck{}, errors.New("store")) }},
-			{"the pause is over", func(m machine) []retryEffect { return m.due(m.timer) }},
-			{"an earlier pause is over", func(m machine) []retryEffect { return m.due(m.timer - 1) }},
+			{"the cluster is as it was", func(m machine) []retryEffect { return m.handleCheck(check, nil) }},
+			{"the cluster has changed", func(m machine) []retryEffect { return m.handleCheck(retryCheck{Buckets: "orders u2 1"}, nil) }},
+			{"the cluster cannot be read", func(m machine) []retryEffect { return m.handleCheck(retryCheck{}, errors.New("store")) }},
+			{"the pause is over", func(m machine) []retryEffect { return m.handleDue(m.timer) }},
+			{"an earlier pause is over", func(m machine) []retryEffect { return m.handleDue(m.timer - 1) }},
 			{"the retry starts", func(m machine) []retryEffect {
 				if m.state != cluster.RetryInProgress {
 					return nil
 				}
-				return m.started(m.run)
+				return m.handleStarted(m.run)
 			}},
 			{"the retry is refused", func(m machine) []retryEffect {
 				if m.wanted.Attempts == 0 || m.state != cluster.RetryPending {
 					return nil
 				}
-				return m.refused()
+				return m.handleRefusal()
 			}},
-			{"another starts", func(m machine) []retryEffect { return m.started("r9") }},
+			{"another starts", func(m machine) []retryEffect { return m.handleStarted("r9") }},
 			{"cancelled", machine.cancel},
 		},
 		effect: func(_ machine, effect retryEffect) string {
@@ -101,7 +109,7 @@ func TestRetryTransitions(t *testing.T) {
 
 func TestRetryIsOffByDefault(t *testing.T) {
 	m := newRetryMachine(cluster.RetryConfig{})
-	assert.Empty(t, m.ended("r1", cluster.Failed, rebalancer.Order{}, cluster.NormalRebalance))
+	assert.Empty(t, m.handleRebalanceEnd("r1", cluster.Failed, rebalancer.Order{}, cluster.NormalRebalance))
 	assert.Nil(t, m.pending())
 	c, err := settings.CheckRetry(cluster.RetryConfig{})
 	require.NoError(t, err)

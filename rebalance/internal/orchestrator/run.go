@@ -150,8 +150,8 @@ func (r *runningRebalance) crashReport(reason error, stopping bool, now time.Tim
 	return report
 }
 
-// failedOver completes the report of a graceful failover.
-func (r *runningRebalance) failedOver(m operationEnded, now time.Time) cluster.Report {
+// completeFailoverReport completes the report of a graceful failover.
+func (r *runningRebalance) completeFailoverReport(m operationEnded, now time.Time) cluster.Report {
 	report := r.report
 	report.Failover, _ = m.value.(*cluster.FailoverReport)
 	err := m.err

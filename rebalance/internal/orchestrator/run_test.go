@@ -115,11 +115,11 @@ func TestACommandJustAfterTheEndFailsWithErrNotRunning(t *testing.T) {
 func TestTheSnapshotBecomesIdleAndGetsTheReportAtomically(t *testing.T) {
 	d := NewSnapshot()
 	run := &Run{id: "r1", state: rebalancer.NewRunState()}
-	d.began(run)
+	d.addRun(run)
 	d.setState(cluster.Rebalancing)
-	d.ended(cluster.Report{ID: "another"})
+	d.addReport(cluster.Report{ID: "another"})
 	assert.Equal(t, cluster.Rebalancing, d.View().State)
-	d.ended(cluster.Report{ID: "r1"})
+	d.addReport(cluster.Report{ID: "r1"})
 	view := d.View()
 	assert.Equal(t, cluster.Idle, view.State)
 	assert.Nil(t, view.Running)

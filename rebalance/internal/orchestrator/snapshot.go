@@ -30,8 +30,8 @@ type Repair struct {
 	Bucket cluster.JanitorBucketReport
 }
 
-// keptReports is how many reports and handles are kept.
-const keptReports = 5
+// maxReports is how many reports and handles are kept.
+const maxReports = 5
 
 // NewSnapshot returns the snapshot of a manager that has just started.
 func NewSnapshot() *Snapshot { return &Snapshot{state: cluster.Idle, janitorRuns: map[string]Repair{}} }
@@ -50,17 +50,17 @@ func (s *Snapshot) setRetry(retry *cluster.PendingRetry) {
 	s.retry = retry
 }
 
-// began adds the handle of a rebalance.
-func (s *Snapshot) began(run *Run) {
+// addRun adds the handle of a rebalance.
+func (s *Snapshot) addRun(run *Run) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.current = run
 	s.runs = slices.Insert(s.runs, 0, run)
-	s.runs = s.runs[:min(len(s.runs), keptReports+1)]
+	s.runs = s.runs[:min(len(s.runs), maxReports+1)]
 }
 
-// ended adds a report. From then on it can be read, even if the store hangs. At the same instant the rebalance counts as over.
-func (s *Snapshot) ended(report cluster.Report) {
+// addReport adds a report. From then on it can be read, even if the store hangs. At the same instant the rebalance counts as over.
+func (s *Snapshot) addReport(report cluster.Report) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.current != nil && s.current.id == report.ID {
@@ -68,7 +68,7 @@ func (s *Snapshot) ended(report cluster.Report) {
 	}
 	s.reports = slices.DeleteFunc(s.reports, func(r cluster.Report) bool { return r.ID == report.ID })
 	s.reports = slices.Insert(s.reports, 0, report)
-	s.reports = s.reports[:min(len(s.reports), keptReports)]
+	s.reports = s.reports[:min(len(s.reports), maxReports)]
 }
 
 // reset records that a new orchestrator has started: no rebalance is running, and no retry is pending.

@@ -39,7 +39,7 @@ func (o *orchestrator) handleUrgent(c *actors.Context, from actors.From, call an
 		return o.HandleCall(c, from, call)
 	}
 	o.deferred = append(o.deferred, deferredCall{from, call})
-	if o.machine.moving() {
+	if o.machine.isMoving() {
 		o.run.stopped = ErrYielded
 		o.perform(c, o.machine.stop(o.callers.newID(), o.run.id))
 	}
@@ -68,7 +68,7 @@ func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
 		return err
 	}
 	for range rechecks {
-		if c.absence(name) == nil {
+		if c.checkPresent(name) == nil {
 			return nil
 		}
 		health.CheckNow(c.System, []string{name})
@@ -76,7 +76,7 @@ func (c *Control) checkBeforeYield(ctx context.Context, name string) error {
 			return context.Cause(ctx)
 		}
 	}
-	return c.absence(name)
+	return c.checkPresent(name)
 }
 
 // A node that counts as down is checked again for a moment, because it may have just started.
@@ -85,8 +85,8 @@ const (
 	recheckInterval = 250 * time.Millisecond
 )
 
-// absence returns an error if a node is gone or warming up.
-func (c *Control) absence(name string) error {
+// checkPresent returns an error if a node is gone or warming up.
+func (c *Control) checkPresent(name string) error {
 	for _, n := range c.NodeStatuses() {
 		switch {
 		case n.Node != name:

@@ -53,25 +53,25 @@ func (p *Planner) othersWithFiles(ctx context.Context, bucket string) ([]string,
 // fileSupport asks a node whether it can copy a bucket's files. Buckets share an engine's threads, but a bucket worker only counts the downloads of its
 // own bucket, so the node must not be downloading for any other bucket.
 func (p *Planner) fileSupport(ctx context.Context, node, bucket string, others []string) enginecmd.FileSupport {
-	is, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
+	support, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.ReadFileSupport{Bucket: true})
 	if engineconn.WithoutBucket(err) {
-		is, err = enginecmd.Ask(ctx, p.Send, surveyTimeout, node, "", enginecmd.ReadFileSupport{})
+		support, err = enginecmd.Ask(ctx, p.Send, surveyTimeout, node, "", enginecmd.ReadFileSupport{})
 	}
 	if err != nil {
 		return enginecmd.FileSupport{NoFiles: err.Error()}
 	}
 	for _, other := range others {
-		if is != (enginecmd.FileSupport{}) {
+		if support != (enginecmd.FileSupport{}) {
 			break
 		}
 		switch running, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, other, enginecmd.CountDownloads{}); {
 		case running > 0:
-			is.NoDownloads = fmt.Sprintf("a download for bucket %q is still running", other)
+			support.NoDownloads = fmt.Sprintf("a download for bucket %q is still running", other)
 		case err != nil && !engineconn.WithoutBucket(err):
-			is.NoDownloads = err.Error()
+			support.NoDownloads = err.Error()
 		}
 	}
-	return is
+	return support
 }
 
 // fileFacts decide which new copies of a bucket are built from files. The maps are by node.

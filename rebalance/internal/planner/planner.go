@@ -151,7 +151,7 @@ func (p *Planner) draft(ctx context.Context, request cluster.Request) (draft, er
 			return draft{}, err
 		}
 		buckets = append(buckets, bucketDraft{doc, target, items})
-		judged = append(judged, p.judged(ctx, doc, target, has))
+		judged = append(judged, p.capacityInput(ctx, doc, target, has))
 	}
 	return draft{kept, buckets, capacity.Judge(judged)}, nil
 }
@@ -185,7 +185,7 @@ func (p *Planner) CheckRoom(ctx context.Context, request cluster.Request) error 
 			return nil
 		}
 		has := p.survey(ctx, bucket.Name, lists.Union(doc.Servers, NodeNames(request.Plan)))
-		judged = append(judged, p.judged(ctx, doc, bucket.Target, has))
+		judged = append(judged, p.capacityInput(ctx, doc, bucket.Target, has))
 	}
 	return shortage(capacity.Judge(judged))
 }

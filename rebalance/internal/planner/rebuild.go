@@ -117,7 +117,7 @@ func (p *Planner) CheckRebuildRoom(ctx context.Context, docs []store.BucketDoc, 
 	var judged []capacity.Bucket
 	for _, doc := range docs {
 		has := p.survey(ctx, doc.Name, lists.Union(doc.Servers))
-		judged = append(judged, p.judged(ctx, doc, Fill(doc, p.Members.All(), which, avoid), has))
+		judged = append(judged, p.capacityInput(ctx, doc, Fill(doc, p.Members.All(), which, avoid), has))
 	}
 	return cmp.Or(ctx.Err(), shortage(capacity.Judge(judged)))
 }

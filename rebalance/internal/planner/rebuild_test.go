@@ -17,14 +17,14 @@ import (
 )
 
 func TestFillOnlyAddsReplicas(t *testing.T) {
-	dice := seeds.Rand()
+	rng := seeds.Rand()
 	for range long.Choose(5, 100) {
 		var members []cluster.Node
-		replicas, groups := 1+dice.IntN(2), 3+dice.IntN(2)
+		replicas, groups := 1+rng.IntN(2), 3+rng.IntN(2)
 		for i := range 2 * groups {
 			members = append(members, cluster.Node{Name: fmt.Sprint("n", i), Group: fmt.Sprint(i % groups)})
 		}
-		m, err := vbmap.Generate(vbmap.Params{VBuckets: 256, Replicas: replicas, Nodes: Places(members), Seed: dice.Uint64()})
+		m, err := vbmap.Generate(vbmap.Params{VBuckets: 256, Replicas: replicas, Nodes: Places(members), Seed: rng.Uint64()})
 		require.NoError(t, err)
 		m = vbmap.Failover(m, "n0")
 		before := m.Clone()

@@ -29,7 +29,7 @@ func (p *Planner) Evictions(ctx context.Context, doc store.BucketDoc) (documents
 	if config, err := p.Creator.Config(ctx, doc.Name); err != nil || config.Eviction != cluster.AutoDelete {
 		return 0
 	}
-	for _, room := range capacity.Judge([]capacity.Bucket{p.judged(ctx, doc, doc.Target, p.survey(ctx, doc.Name, doc.Servers))}) {
+	for _, room := range capacity.Judge([]capacity.Bucket{p.capacityInput(ctx, doc, doc.Target, p.survey(ctx, doc.Name, doc.Servers))}) {
 		documents += room.Evicts
 	}
 	return documents
@@ -39,7 +39,7 @@ func (p *Planner) Evictions(ctx context.Context, doc store.BucketDoc) (documents
 // belong to another cluster.
 func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map[string]capacity.Node {
 	answers, _ := engineconn.Each(nodes, func(node string) (has capacity.Node, err error) {
-		is, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.Survey{})
+		survey, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, bucket, enginecmd.Survey{})
 		has.MachineMemory = p.Health.Node(node).Machine.Memory.Size
 		switch {
 		case engineconn.WithoutBucket(err):
@@ -47,8 +47,8 @@ func (p *Planner) survey(ctx context.Context, bucket string, nodes []string) map
 		case err != nil:
 			return has, err
 		default:
-			has.Usage, has.Copies = is.Usage, map[uint16]capacity.Size{}
-			for vb, info := range is.Copies {
+			has.Usage, has.Copies = survey.Usage, map[uint16]capacity.Size{}
+			for vb, info := range survey.Copies {
 				has.Copies[vb] = capacity.Size{
 					Items: info.NumItems, MemoryBytes: info.MemoryBytes, DiskBytes: info.DiskBytes, FileBytes: info.FileBytes, NonResident: info.NonResident,
 				}
@@ -69,22 +69,22 @@ func (p *Planner) futureDisk(ctx context.Context, bucket, node string) health.Di
 	if err != nil {
 		return health.Disk{}
 	}
-	is, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, "", enginecmd.MeasureDisk{Directory: config.Directory + "/" + bucket})
-	if err != nil || is.Size == 0 {
+	space, err := enginecmd.Ask(ctx, p.Send, surveyTimeout, node, "", enginecmd.MeasureDisk{Directory: config.Directory + "/" + bucket})
+	if err != nil || space.Size == 0 {
 		return health.Disk{}
 	}
-	return health.Disk{Free: &is.Free, Size: is.Size, Device: is.Device}
+	return health.Disk{Free: &space.Free, Size: space.Size, Device: space.Device}
 }
 
 // freeDisk returns a node's free disk space for a bucket: the lower of the measured and the configured figure, or nil if neither is known.
 // bucket is the disk usage that the node has just reported.
 func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
-	is, free := p.Health.Node(node), bucket.Free
-	if free == nil && is.DiskFreeKnown { // fall back to the figure for another bucket
-		free = &is.DiskFree
+	nodeHealth, free := p.Health.Node(node), bucket.Free
+	if free == nil && nodeHealth.DiskFreeKnown { // fall back to the figure for another bucket
+		free = &nodeHealth.DiskFree
 	}
 	if space := p.Settings.Load().DiskSpace[node]; space > 0 {
-		if allowed := uint64(space) - min(max(is.DiskUsed, bucket.Used), uint64(space)); free == nil || allowed < *free {
+		if allowed := uint64(space) - min(max(nodeHealth.DiskUsed, bucket.Used), uint64(space)); free == nil || allowed < *free {
 			return &allowed
 		}
 	}
@@ -94,8 +94,8 @@ func (p *Planner) freeDisk(node string, bucket health.Disk) *uint64 {
 // surveyTimeout is how long a node may take to report its copies.
 const surveyTimeout = 10 * time.Second
 
-// judged returns a bucket in the form that [capacity.Judge] needs.
-func (p *Planner) judged(ctx context.Context, doc store.BucketDoc, target vbmap.Map, has map[string]capacity.Node) capacity.Bucket {
+// capacityInput returns a bucket in the form that [capacity.Judge] needs.
+func (p *Planner) capacityInput(ctx context.Context, doc store.BucketDoc, target vbmap.Map, has map[string]capacity.Node) capacity.Bucket {
 	config, _ := p.Creator.Config(ctx, doc.Name) // without a quota the answer is "unknown"
 	return capacity.Bucket{Name: doc.Name, Quota: uint64(config.QuotaBytes), Map: doc.Map, Target: target, Nodes: has}
 }

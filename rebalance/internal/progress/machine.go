@@ -43,13 +43,13 @@ type bucketProgress struct {
 	// aborted counts the moves that were aborted on request.
 	aborted int
 	nodes   map[string]float64
-	// moves are all planned moves, inFlight the ones under way.
+	// moves are all planned moves, inFlight the ones in progress.
 	moves, inFlight map[uint16]*moveProgress
 	// parts is the sum of the completed fractions of the moves in flight.
 	parts float64
 	// worked is when any work was last done, even if it was only part of a move.
 	worked time.Time
-	pace   pace
+	rate   rateSamples
 }
 
 // progressTotals counts moves and their documents.
@@ -70,7 +70,7 @@ func (m *Machine) Listed(buckets int, now time.Time) {
 
 // Pause handles the start or end of a pause. A paused rebalance is not stuck, and has no rate.
 func (m *Machine) Pause(paused bool, now time.Time) {
-	m.paused, m.pace, m.advanced = paused, nil, now
+	m.paused, m.rate, m.advanced = paused, nil, now
 }
 
 // Stop records that the rebalance is being stopped.
@@ -96,7 +96,7 @@ func (m *Machine) PlannedMoves(plans []move.Plan, now time.Time) {
 		m.moves[plan.VB] = p
 		m.items = m.items.plus(p.items())
 	}
-	m.pace.add(m.sample(now))
+	m.rate.add(m.sample(now))
 	m.advanced = now
 }
 
@@ -217,7 +217,7 @@ func (m *Machine) Carry(bytes uint64) { m.carried = max(m.carried, bytes) }
 // Tick must be called regularly. It reports whether the rebalance has just got stuck, or is no longer stuck.
 func (m *Machine) Tick(now time.Time) (changed bool) {
 	if m.stage == cluster.StageMoving {
-		m.pace.add(m.sample(now))
+		m.rate.add(m.sample(now))
 	}
 	was := m.stuck
 	m.stuck = !m.paused && now.Sub(m.advanced) >= m.stuckAfter
@@ -233,14 +233,14 @@ func (m *Machine) change(p *moveProgress, f func()) {
 
 // work records how much of a move is done, if that is more than before.
 func (m *Machine) work(p *moveProgress, now time.Time) {
-	if more := p.part() - p.furthest; more > 0 {
+	if more := p.fraction() - p.furthest; more > 0 {
 		p.furthest += more
 		m.parts += more
 		m.worked = now
 	}
 }
 
-// Summary returns the progress without the moves under way. The state comes from the orchestrator.
+// Summary returns the progress without the moves in progress. The state comes from the orchestrator.
 func (m *Machine) Summary(now time.Time) cluster.Progress {
 	all := m.totals()
 	m.highest = max(m.highest, m.fraction())
@@ -256,13 +256,13 @@ func (m *Machine) Summary(now time.Time) cluster.Progress {
 		p.Throttle = new(m.Throttle)
 	}
 	p.Rate, p.Remaining, p.RemainingKnown = m.estimate(now)
-	if held, known := m.throttled(); known && m.stage == cluster.StageMoving && m.number == m.buckets && !m.paused && !m.stopping {
+	if held, known := m.throttledEstimate(); known && m.stage == cluster.StageMoving && m.number == m.buckets && !m.paused && !m.stopping {
 		p.Remaining, p.RemainingKnown = max(p.Remaining, held), true
 	}
 	return p
 }
 
-// View returns the progress, including the moves under way.
+// View returns the progress, including the moves in progress.
 func (m *Machine) View(now time.Time) cluster.Progress {
 	p := m.Summary(now)
 	p.InFlight = make([]cluster.MoveStatus, 0, len(m.inFlight))
@@ -328,7 +328,7 @@ func (m *Machine) fraction() float64 {
 	return min((float64(m.number-1)+part)/float64(m.buckets), 1)
 }
 
-// workDone counts the bucket's moves that are over, plus the finished parts of the ones under way.
+// workDone counts the bucket's moves that are over, plus the finished parts of the ones in progress.
 func (m *Machine) workDone() float64 {
 	return min(float64(m.done+m.aborted)+max(m.parts, 0), float64(m.planned))
 }
@@ -342,16 +342,16 @@ func (m *Machine) estimate(now time.Time) (rate cluster.Rate, remaining time.Dur
 	case m.stage != cluster.StageMoving, now.Sub(m.advanced) >= rateWindow:
 		return cluster.Rate{}, 0, false
 	}
-	rate, remaining, known = m.pace.estimate(m.sample(now))
+	rate, remaining, known = m.rate.estimate(m.sample(now))
 	if !last || m.paused || m.stopping {
 		return rate, 0, false
 	}
 	return rate, remaining, known
 }
 
-// throttled estimates the bucket's remaining time at the throttle's byte rate, if the moves so far show how many bytes are left. Their measured rate is no
+// throttledEstimate estimates the bucket's remaining time at the throttle's byte rate, if the moves so far show how many bytes are left. Their measured rate is no
 // guide, because it may have been far above the limit.
-func (m *Machine) throttled() (remaining time.Duration, known bool) {
+func (m *Machine) throttledEstimate() (remaining time.Duration, known bool) {
 	work := float64(m.before.done) + m.workDone()
 	if m.Throttle.BytesPerSecond == 0 || m.carried == 0 || work < 1 {
 		return 0, false

@@ -19,44 +19,44 @@ import (
 )
 
 func TestTheFractionDoesNotFallWhenANearlyDoneMoveFails(t *testing.T) {
-	a := diaryOf(4)
-	a.Began(0, a.at)
-	a.Stepped(0, cluster.StepPersist, "", a.at)
-	before := a.View(a.at).Fraction
+	h := harnessOf(4)
+	h.Began(0, h.at)
+	h.Stepped(0, cluster.StepPersist, "", h.at)
+	before := h.View(h.at).Fraction
 	assert.InDelta(t, 0.2, before, 1e-9)
-	a.Ended(0, cluster.ErrStopped, a.at)
-	assert.InDelta(t, before, a.View(a.at).Fraction, 1e-9)
-	a.Began(1, a.at)
-	a.Stepped(1, cluster.StepPersist, "", a.at)
-	a.Moved(move.Progress{Done: 1}, a.at)
-	assert.InDelta(t, 0.45, a.View(a.at).Fraction, 1e-9)
+	h.Ended(0, cluster.ErrStopped, h.at)
+	assert.InDelta(t, before, h.View(h.at).Fraction, 1e-9)
+	h.Began(1, h.at)
+	h.Stepped(1, cluster.StepPersist, "", h.at)
+	h.Moved(move.Progress{Done: 1}, h.at)
+	assert.InDelta(t, 0.45, h.View(h.at).Fraction, 1e-9)
 }
 
-// diary is a machine with a fake clock.
-type diary struct {
+// harness is a machine with a fake clock.
+type harness struct {
 	*Machine
 	at time.Time
 }
 
-func newDiary(stuckAfter time.Duration) *diary {
+func newHarness(stuckAfter time.Duration) *harness {
 	at := time.Date(2026, 11, 27, 3, 0, 0, 0, time.UTC)
-	return &diary{New(stuckAfter, at), at}
+	return &harness{New(stuckAfter, at), at}
 }
 
-// diaryOf returns the machine of a rebalance of one bucket with this many moves, none of which has begun.
-func diaryOf(moves int) *diary {
-	a := newDiary(time.Hour)
-	a.Listed(1, a.at)
-	a.BucketBegan("orders", a.at)
-	a.PlannedMoves(plansOf(moves), a.at)
-	return a
+// harnessOf returns the machine of a rebalance of one bucket with this many moves, none of which has begun.
+func harnessOf(moves int) *harness {
+	h := newHarness(time.Hour)
+	h.Listed(1, h.at)
+	h.BucketBegan("orders", h.at)
+	h.PlannedMoves(plansOf(moves), h.at)
+	return h
 }
 
 // wait lets time pass as the rebalancer does, second by second.
-func (a *diary) wait(d time.Duration) (changes int) {
-	for end := a.at.Add(d); a.at.Before(end); {
-		a.at = a.at.Add(min(time.Second, end.Sub(a.at)))
-		if a.Tick(a.at) {
+func (h *harness) wait(d time.Duration) (changes int) {
+	for end := h.at.Add(d); h.at.Before(end); {
+		h.at = h.at.Add(min(time.Second, end.Sub(h.at)))
+		if h.Tick(h.at) {
 			changes++
 		}
 	}
@@ -79,86 +79,86 @@ func TestProgressIsPlausibleForAnyOrderOfEvents(t *testing.T) {
 		cluster.StepTopology, cluster.StepTakeover, cluster.StepCommit, cluster.StepDelete,
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		a := newDiary(time.Duration(rapid.IntRange(1, 100).Draw(t, "stuck after")) * time.Second)
+		h := newHarness(time.Duration(rapid.IntRange(1, 100).Draw(t, "stuck after")) * time.Second)
 		vb := func() uint16 { return uint16(rapid.IntRange(0, 4).Draw(t, "vb")) }
 		items := func() uint64 { return rapid.Uint64Range(0, 1<<40).Draw(t, "items") }
 		buckets := rapid.IntRange(0, 3).Draw(t, "buckets")
 		node := rapid.SampledFrom([]string{"n0", "n1", "n2"})
 		before, done, planned := 0.0, 0, 0
 		check := func() {
-			p := a.View(a.at)
+			p := h.View(h.at)
 			progresstest.Plausible(t, p)
 			require.GreaterOrEqual(t, p.Fraction, before)
 			before = p.Fraction
 		}
 		check()
-		a.Listed(buckets, a.at)
+		h.Listed(buckets, h.at)
 		t.Repeat(map[string]func(*rapid.T){
 			"bucket": func(*rapid.T) {
-				if a.number == buckets {
+				if h.number == buckets {
 					return
 				}
-				a.BucketBegan("b", a.at)
+				h.BucketBegan("b", h.at)
 				done, planned = 0, 0
 			},
 			"planned": func(*rapid.T) {
-				if a.stage != cluster.StagePreparing {
+				if h.stage != cluster.StagePreparing {
 					return
 				}
 				planned = rapid.IntRange(0, 5).Draw(t, "planned")
-				a.PlannedMoves(plansOf(planned), a.at)
+				h.PlannedMoves(plansOf(planned), h.at)
 			},
-			"counted": func(*rapid.T) { a.Counted([]CopyNeed{{vb(), node.Draw(t, "node"), items()}}) },
-			"began":   func(*rapid.T) { a.Began(vb(), a.at) },
-			"stepped": func(*rapid.T) { a.Stepped(vb(), rapid.SampledFrom(steps).Draw(t, "step"), "", a.at) },
-			"told":    func(*rapid.T) { v := vb(); a.Waiting(v, "", map[string]uint64{node.Draw(t, "node"): items()}, a.at) },
-			"seqnos":  func(*rapid.T) { a.Seqnos(map[uint16]workercmd.Seqnos{vb(): {High: items()}}, a.at) },
+			"counted": func(*rapid.T) { h.Counted([]CopyNeed{{vb(), node.Draw(t, "node"), items()}}) },
+			"began":   func(*rapid.T) { h.Began(vb(), h.at) },
+			"stepped": func(*rapid.T) { h.Stepped(vb(), rapid.SampledFrom(steps).Draw(t, "step"), "", h.at) },
+			"told":    func(*rapid.T) { v := vb(); h.Waiting(v, "", map[string]uint64{node.Draw(t, "node"): items()}, h.at) },
+			"seqnos":  func(*rapid.T) { h.Seqnos(map[uint16]workercmd.Seqnos{vb(): {High: items()}}, h.at) },
 			"ended": func(*rapid.T) {
-				a.Ended(vb(), rapid.SampledFrom([]error{nil, cluster.ErrStopped}).Draw(t, "err"), a.at)
+				h.Ended(vb(), rapid.SampledFrom([]error{nil, cluster.ErrStopped}).Draw(t, "err"), h.at)
 			},
 			"done": func(*rapid.T) {
 				if done == planned {
 					return
 				}
 				done++
-				a.Moved(move.Progress{Done: done}, a.at)
+				h.Moved(move.Progress{Done: done}, h.at)
 			},
 			"finishing": func(*rapid.T) {
-				if a.stage == cluster.StageMoving {
-					a.Finishing(a.at)
+				if h.stage == cluster.StageMoving {
+					h.Finishing(h.at)
 				}
 			},
-			"pause": func(*rapid.T) { a.Pause(rapid.Bool().Draw(t, "paused"), a.at) },
-			"stop":  func(*rapid.T) { a.Stop(a.at) },
-			"bytes": func(*rapid.T) { a.Carry(items()) },
-			"wait":  func(*rapid.T) { a.wait(time.Duration(rapid.IntRange(1, 300_000).Draw(t, "ms")) * time.Millisecond) },
+			"pause": func(*rapid.T) { h.Pause(rapid.Bool().Draw(t, "paused"), h.at) },
+			"stop":  func(*rapid.T) { h.Stop(h.at) },
+			"bytes": func(*rapid.T) { h.Carry(items()) },
+			"wait":  func(*rapid.T) { h.wait(time.Duration(rapid.IntRange(1, 300_000).Draw(t, "ms")) * time.Millisecond) },
 			"":      func(*rapid.T) { check() },
 		})
 		report := cluster.BucketReport{}
-		a.Describe(&report, errors.New("broken"), a.at)
+		h.Describe(&report, errors.New("broken"), h.at)
 		require.LessOrEqual(t, len(report.VBuckets), planned)
 	})
 }
 
 // run simulates a rebalance of equal moves that take length each, a few at a time. Every second, it calls a function with the progress and
 // the time that is really left.
-func (a *diary) run(moves, atATime int, length time.Duration, look func(left time.Duration, p cluster.Progress)) {
-	a.Listed(1, a.at)
-	a.BucketBegan("orders", a.at)
-	a.PlannedMoves(plansOf(moves), a.at)
-	began := a.at
+func (h *harness) run(moves, atATime int, length time.Duration, poll func(left time.Duration, p cluster.Progress)) {
+	h.Listed(1, h.at)
+	h.BucketBegan("orders", h.at)
+	h.PlannedMoves(plansOf(moves), h.at)
+	began := h.at
 	total := length * time.Duration(moves/atATime)
 	for first := 0; first < moves; first += atATime {
 		for vb := first; vb < first+atATime; vb++ {
-			a.Began(uint16(vb), a.at)
+			h.Began(uint16(vb), h.at)
 		}
-		for end := a.at.Add(length); a.at.Before(end); {
-			a.wait(time.Second)
-			look(total-a.at.Sub(began), a.View(a.at))
+		for end := h.at.Add(length); h.at.Before(end); {
+			h.wait(time.Second)
+			poll(total-h.at.Sub(began), h.View(h.at))
 		}
 		for vb := first; vb < first+atATime; vb++ {
-			a.Moved(move.Progress{Done: vb + 1}, a.at)
-			a.Ended(uint16(vb), nil, a.at)
+			h.Moved(move.Progress{Done: vb + 1}, h.at)
+			h.Ended(uint16(vb), nil, h.at)
 		}
 	}
 }
@@ -167,9 +167,9 @@ func (a *diary) run(moves, atATime int, length time.Duration, look func(left tim
 func TestTheEstimateComesEarlyAndIsAccurate(t *testing.T) {
 	for _, length := range []time.Duration{time.Second, 7 * time.Second, 40 * time.Second} {
 		first := time.Duration(0)
-		a := newDiary(time.Hour)
+		h := newHarness(time.Hour)
 		all := length * 100
-		a.run(400, 4, length, func(left time.Duration, p cluster.Progress) {
+		h.run(400, 4, length, func(left time.Duration, p cluster.Progress) {
 			if !p.RemainingKnown {
 				assert.Zero(t, p.Remaining)
 				return
@@ -188,85 +188,85 @@ func TestTheEstimateComesEarlyAndIsAccurate(t *testing.T) {
 
 // There is no estimate at the start, while a bucket is not planned, while nothing advances, and during a pause.
 func TestThereIsNoEstimateWithoutData(t *testing.T) {
-	unknown := func(a *diary) {
+	unknown := func(h *harness) {
 		t.Helper()
-		p := a.View(a.at)
+		p := h.View(h.at)
 		assert.False(t, p.RemainingKnown)
 		assert.Zero(t, p.Remaining)
 	}
-	begin := func(buckets int) *diary {
-		a := newDiary(time.Hour)
-		unknown(a)
-		a.Listed(buckets, a.at)
-		a.BucketBegan("orders", a.at)
-		a.wait(time.Minute)
-		unknown(a)
-		a.PlannedMoves(plansOf(100), a.at)
-		unknown(a)
-		a.Began(0, a.at)
-		a.wait(30 * time.Second)
-		unknown(a)
-		a.Moved(move.Progress{Done: 1}, a.at)
-		a.Ended(0, nil, a.at)
-		a.wait(time.Second)
-		return a
+	begin := func(buckets int) *harness {
+		h := newHarness(time.Hour)
+		unknown(h)
+		h.Listed(buckets, h.at)
+		h.BucketBegan("orders", h.at)
+		h.wait(time.Minute)
+		unknown(h)
+		h.PlannedMoves(plansOf(100), h.at)
+		unknown(h)
+		h.Began(0, h.at)
+		h.wait(30 * time.Second)
+		unknown(h)
+		h.Moved(move.Progress{Done: 1}, h.at)
+		h.Ended(0, nil, h.at)
+		h.wait(time.Second)
+		return h
 	}
-	a := begin(1)
-	p := a.View(a.at)
+	h := begin(1)
+	p := h.View(h.at)
 	assert.True(t, p.RemainingKnown)
 	assert.InDelta(t, 99*30-1, p.Remaining.Seconds(), 1)
 	assert.InDelta(t, 1.0/31, p.Rate.Moves, 0.001)
-	a.wait(rateWindow + 10*time.Second)
-	unknown(a)
-	assert.Zero(t, a.View(a.at).Rate)
+	h.wait(rateWindow + 10*time.Second)
+	unknown(h)
+	assert.Zero(t, h.View(h.at).Rate)
 
-	a = begin(1)
-	a.Pause(true, a.at)
-	a.wait(time.Minute)
-	unknown(a)
-	a = begin(1)
-	a.Stop(a.at)
-	unknown(a)
+	h = begin(1)
+	h.Pause(true, h.at)
+	h.wait(time.Minute)
+	unknown(h)
+	h = begin(1)
+	h.Stop(h.at)
+	unknown(h)
 	unknown(begin(2))
 
-	a = begin(1)
-	a.Finishing(a.at)
-	p = a.View(a.at)
+	h = begin(1)
+	h.Finishing(h.at)
+	p = h.View(h.at)
 	assert.True(t, p.RemainingKnown)
 	assert.Zero(t, p.Remaining)
 }
 
 // An aborted move counts as finished work, even if nothing else has been done yet.
 func TestAnAbortedMoveLeavesAnEstimate(t *testing.T) {
-	a := diaryOf(4)
-	a.Began(0, a.at)
-	a.wait(10 * time.Second)
-	a.Ended(0, cluster.ErrMoveAborted, a.at)
-	a.Moved(move.Progress{Aborted: 1}, a.at)
-	p := a.View(a.at)
+	h := harnessOf(4)
+	h.Began(0, h.at)
+	h.wait(10 * time.Second)
+	h.Ended(0, cluster.ErrMoveAborted, h.at)
+	h.Moved(move.Progress{Aborted: 1}, h.at)
+	p := h.View(h.at)
 	assert.True(t, p.RemainingKnown)
 	assert.Equal(t, 30*time.Second, p.Remaining)
 }
 
 // The slower of moves and items decides: many small vbuckets are done, and a large one is left.
 func TestTheEstimateFollowsTheSlowerOfMovesAndItems(t *testing.T) {
-	a := diaryOf(11)
+	h := harnessOf(11)
 	for _, plan := range plansOf(11) {
 		for _, node := range plan.Build {
 			need := CopyNeed{plan.VB, node, 10}
 			if plan.VB == 10 {
 				need.Items = 10_000
 			}
-			a.Counted([]CopyNeed{need})
+			h.Counted([]CopyNeed{need})
 		}
 	}
 	for vb := range uint16(10) {
-		a.Began(vb, a.at)
-		a.wait(time.Second)
-		a.Moved(move.Progress{Done: int(vb) + 1}, a.at)
-		a.Ended(vb, nil, a.at)
+		h.Began(vb, h.at)
+		h.wait(time.Second)
+		h.Moved(move.Progress{Done: int(vb) + 1}, h.at)
+		h.Ended(vb, nil, h.at)
 	}
-	p := a.View(a.at)
+	p := h.View(h.at)
 	require.True(t, p.RemainingKnown)
 	assert.Greater(t, p.Remaining, 5*time.Minute, "10 000 items are left, of which 10 to 20 came in a second")
 	assert.Equal(t, cluster.Amount{Done: 150, Total: 10_150, Known: cluster.Counted}, p.Items)
@@ -274,33 +274,33 @@ func TestTheEstimateFollowsTheSlowerOfMovesAndItems(t *testing.T) {
 
 // A partial count is a lower bound.
 func TestItemsAreUncountedPartlyCountedOrCounted(t *testing.T) {
-	a := diaryOf(4) // six copies: 1, 1 2, 1, 1 2
-	items := func() cluster.Amount { return a.View(a.at).Items }
+	h := harnessOf(4) // six copies: 1, 1 2, 1, 1 2
+	items := func() cluster.Amount { return h.View(h.at).Items }
 	assert.Equal(t, cluster.Amount{Known: cluster.Uncounted}, items())
-	a.Counted([]CopyNeed{{0, "n1", 100}, {1, "n1", 50}})
+	h.Counted([]CopyNeed{{0, "n1", 100}, {1, "n1", 50}})
 	assert.Equal(t, cluster.Amount{Done: 0, Total: 150, Known: cluster.PartlyCounted}, items())
-	a.Counted([]CopyNeed{{1, "n2", 60}, {2, "n1", 0}, {3, "n1", 7}, {3, "n2", 3}, {9, "n1", 1}, {0, "n2", 1}})
+	h.Counted([]CopyNeed{{1, "n2", 60}, {2, "n1", 0}, {3, "n1", 7}, {3, "n2", 3}, {9, "n1", 1}, {0, "n2", 1}})
 	assert.Equal(t, cluster.Amount{Done: 0, Total: 220, Known: cluster.Counted}, items())
 
-	a.Began(0, a.at)
-	a.Stepped(0, cluster.StepBackfill, "", a.at)
-	a.Waiting(0, "", map[string]uint64{"n1": 40}, a.at)
+	h.Began(0, h.at)
+	h.Stepped(0, cluster.StepBackfill, "", h.at)
+	h.Waiting(0, "", map[string]uint64{"n1": 40}, h.at)
 	assert.Equal(t, cluster.Amount{Done: 60, Total: 220, Known: cluster.Counted}, items())
-	a.Waiting(0, "", map[string]uint64{"n1": 90}, a.at)
+	h.Waiting(0, "", map[string]uint64{"n1": 90}, h.at)
 	assert.Equal(t, cluster.Amount{Done: 60, Total: 220, Known: cluster.Counted}, items(), "writes come; what is there does not go away")
-	a.Waiting(0, "", map[string]uint64{"n1": 120}, a.at)
+	h.Waiting(0, "", map[string]uint64{"n1": 120}, h.at)
 	assert.Equal(t, cluster.Amount{Done: 60, Total: 240, Known: cluster.Counted}, items())
-	a.Stepped(0, cluster.StepPersist, "", a.at)
+	h.Stepped(0, cluster.StepPersist, "", h.at)
 	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items())
-	a.Waiting(0, "", map[string]uint64{"n1": 500}, a.at)
+	h.Waiting(0, "", map[string]uint64{"n1": 500}, h.at)
 	assert.Equal(t, cluster.Amount{Done: 120, Total: 240, Known: cluster.Counted}, items(), "a late event")
-	a.Ended(0, nil, a.at)
-	a.Counted([]CopyNeed{{0, "n1", 130}})
+	h.Ended(0, nil, h.at)
+	h.Counted([]CopyNeed{{0, "n1", 130}})
 	assert.Equal(t, cluster.Amount{Done: 130, Total: 250, Known: cluster.Counted}, items(), "a count that comes late is of what is done")
 
-	a.BucketBegan("more", a.at)
+	h.BucketBegan("more", h.at)
 	assert.Equal(t, cluster.Amount{Done: 130, Total: 250, Known: cluster.Counted}, items())
-	a.PlannedMoves(plansOf(1), a.at)
+	h.PlannedMoves(plansOf(1), h.at)
 	assert.Equal(t, cluster.Amount{Done: 130, Total: 250, Known: cluster.PartlyCounted}, items())
 }
 
@@ -324,96 +324,96 @@ func TestACopyNeedsTheActivesDocumentsMinusItsOwn(t *testing.T) {
 // A rebalance is stuck when nothing has advanced for the threshold, and until something does.
 func TestHistory_30_ARebalanceWithoutProgressIsReportedAsStuck(t *testing.T) {
 	const threshold = 30 * time.Minute
-	begin := func() *diary {
-		a := newDiary(threshold)
-		a.Listed(1, a.at)
-		a.BucketBegan("orders", a.at)
-		a.PlannedMoves(plansOf(4), a.at)
+	begin := func() *harness {
+		h := newHarness(threshold)
+		h.Listed(1, h.at)
+		h.BucketBegan("orders", h.at)
+		h.PlannedMoves(plansOf(4), h.at)
 		for vb := range uint16(2) {
-			a.Began(vb, a.at)
-			a.Stepped(vb, cluster.StepBackfill, fmt.Sprintf("n1: backfill of %d", vb), a.at)
+			h.Began(vb, h.at)
+			h.Stepped(vb, cluster.StepBackfill, fmt.Sprintf("n1: backfill of %d", vb), h.at)
 		}
-		return a
+		return h
 	}
-	for what, advance := range map[string]func(a *diary){
-		"a move begins":         func(a *diary) { a.Began(2, a.at) },
-		"a move ends":           func(a *diary) { a.Ended(1, nil, a.at) },
-		"a move's next step":    func(a *diary) { a.Stepped(0, cluster.StepPersist, "", a.at) },
-		"a copy is less behind": func(a *diary) { a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 8}}, a.at) },
-		"a disk goes on":        func(a *diary) { a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7, Persisted: 3}}, a.at) },
-		"less is left":          func(a *diary) { a.Waiting(0, "", map[string]uint64{"n1": 4}, a.at) },
+	for what, advance := range map[string]func(h *harness){
+		"a move begins":         func(h *harness) { h.Began(2, h.at) },
+		"a move ends":           func(h *harness) { h.Ended(1, nil, h.at) },
+		"a move's next step":    func(h *harness) { h.Stepped(0, cluster.StepPersist, "", h.at) },
+		"a copy is less behind": func(h *harness) { h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 8}}, h.at) },
+		"a disk goes on":        func(h *harness) { h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7, Persisted: 3}}, h.at) },
+		"less is left":          func(h *harness) { h.Waiting(0, "", map[string]uint64{"n1": 4}, h.at) },
 	} {
 		t.Run(what, func(t *testing.T) {
-			a := begin()
-			a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
-			a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, a.at)
-			last := a.at
-			assert.Zero(t, a.wait(threshold-time.Second))
-			assert.Nil(t, a.View(a.at).Stuck)
-			assert.Equal(t, 1, a.wait(time.Second))
+			h := begin()
+			h.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, h.at)
+			h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, h.at)
+			last := h.at
+			assert.Zero(t, h.wait(threshold-time.Second))
+			assert.Nil(t, h.View(h.at).Stuck)
+			assert.Equal(t, 1, h.wait(time.Second))
 			for range 3 { // it stays stuck if the nodes repeat their answers
-				stuck := a.View(a.at).Stuck
+				stuck := h.View(h.at).Stuck
 				require.NotNil(t, stuck)
 				assert.Equal(t, last, stuck.Since)
 				require.Len(t, stuck.Moves, 2)
 				assert.Equal(t, "vb 0 n0→n1 at backfill: n1: backfill of 0; vb 1 n0→n1 at backfill: n1: backfill of 1", stuck.String())
-				a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}, 3: {High: 9}}, a.at)
-				a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
-				a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 50}, a.at)
-				a.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, a.at)
-				assert.Zero(t, a.wait(threshold))
+				h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}, 3: {High: 9}}, h.at)
+				h.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, h.at)
+				h.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 50}, h.at)
+				h.Waiting(0, "n1: backfill of 0", map[string]uint64{"n1": 5}, h.at)
+				assert.Zero(t, h.wait(threshold))
 			}
-			advance(a)
-			assert.Equal(t, 1, a.wait(time.Second))
-			assert.Nil(t, a.View(a.at).Stuck)
-			assert.Equal(t, 1, a.wait(threshold))
+			advance(h)
+			assert.Equal(t, 1, h.wait(time.Second))
+			assert.Nil(t, h.View(h.at).Stuck)
+			assert.Equal(t, 1, h.wait(threshold))
 		})
 	}
 	t.Run("a copy that begins anew", func(t *testing.T) {
-		a := begin()
-		a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, a.at)
-		a.wait(threshold - time.Second)
-		a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 2}}, a.at)
-		assert.Equal(t, 1, a.wait(time.Second), "it has only lost something")
-		a.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 3}}, a.at)
-		assert.Equal(t, 1, a.wait(time.Second))
+		h := begin()
+		h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 7}}, h.at)
+		h.wait(threshold - time.Second)
+		h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 2}}, h.at)
+		assert.Equal(t, 1, h.wait(time.Second), "it has only lost something")
+		h.Seqnos(map[uint16]workercmd.Seqnos{1: {High: 3}}, h.at)
+		assert.Equal(t, 1, h.wait(time.Second))
 	})
 	t.Run("a pause", func(t *testing.T) {
-		a := begin()
-		a.Pause(true, a.at)
-		assert.Zero(t, a.wait(2*threshold))
-		a.Pause(false, a.at)
-		assert.Zero(t, a.wait(threshold-time.Second))
-		assert.Equal(t, 1, a.wait(time.Second))
+		h := begin()
+		h.Pause(true, h.at)
+		assert.Zero(t, h.wait(2*threshold))
+		h.Pause(false, h.at)
+		assert.Zero(t, h.wait(threshold-time.Second))
+		assert.Equal(t, 1, h.wait(time.Second))
 	})
 	t.Run("without moves", func(t *testing.T) {
-		a := newDiary(threshold)
-		a.Listed(1, a.at)
-		a.BucketBegan("orders", a.at)
-		assert.Equal(t, 1, a.wait(threshold))
-		assert.Equal(t, `preparing "orders"`, a.View(a.at).Stuck.String())
+		h := newHarness(threshold)
+		h.Listed(1, h.at)
+		h.BucketBegan("orders", h.at)
+		assert.Equal(t, 1, h.wait(threshold))
+		assert.Equal(t, `preparing "orders"`, h.View(h.at).Stuck.String())
 	})
 }
 
 func TestABucketsReportDescribesEachMove(t *testing.T) {
-	a := diaryOf(7)
+	h := harnessOf(7)
 	for vb := range uint16(6) {
-		a.Began(vb, a.at)
-		a.Stepped(vb, cluster.StepReplica, "", a.at)
+		h.Began(vb, h.at)
+		h.Stepped(vb, cluster.StepReplica, "", h.at)
 	}
-	a.wait(2 * time.Second)
-	a.Stepped(0, cluster.StepBackfill, "", a.at)
-	a.Counted([]CopyNeed{{0, "n1", 9}})
-	a.wait(3 * time.Second)
-	a.Ended(0, nil, a.at)
-	a.Ended(1, &cluster.MoveError{VB: 1, Err: cluster.ErrStopped}, a.at)
+	h.wait(2 * time.Second)
+	h.Stepped(0, cluster.StepBackfill, "", h.at)
+	h.Counted([]CopyNeed{{0, "n1", 9}})
+	h.wait(3 * time.Second)
+	h.Ended(0, nil, h.at)
+	h.Ended(1, &cluster.MoveError{VB: 1, Err: cluster.ErrStopped}, h.at)
 	cause := &cluster.MoveError{VB: 2, From: "n0", To: "n1", Step: cluster.StepReplica, Err: errors.New("broken")}
-	a.Ended(2, cause, a.at)
-	a.Ended(5, &cluster.MoveError{VB: 5, Err: cluster.ErrMoveAborted}, a.at)
-	a.wait(4 * time.Second)
+	h.Ended(2, cause, h.at)
+	h.Ended(5, &cluster.MoveError{VB: 5, Err: cluster.ErrMoveAborted}, h.at)
+	h.wait(4 * time.Second)
 
 	var b cluster.BucketReport
-	a.Describe(&b, cause, a.at)
+	h.Describe(&b, cause, h.at)
 	require.Len(t, b.VBuckets, 6, "one has not begun")
 	var outcomes []cluster.MoveOutcome
 	for i, v := range b.VBuckets {
@@ -440,15 +440,15 @@ func TestAReportIsBounded(t *testing.T) {
 	const each = listedMoves/2 + 50
 	report := cluster.Report{Buckets: make([]cluster.BucketReport, 2)}
 	for i := range report.Buckets {
-		a := diaryOf(each)
+		h := harnessOf(each)
 		for vb := range uint16(each) {
-			a.Began(vb, a.at)
+			h.Began(vb, h.at)
 		}
 		for vb := range uint16(each - 1) {
-			a.at = a.at.Add(time.Millisecond)
-			a.Ended(vb, nil, a.at)
+			h.at = h.at.Add(time.Millisecond)
+			h.Ended(vb, nil, h.at)
 		}
-		a.Describe(&report.Buckets[i], nil, a.at)
+		h.Describe(&report.Buckets[i], nil, h.at)
 	}
 	FinishReport(&report)
 	for _, b := range report.Buckets {
@@ -462,19 +462,19 @@ func TestAReportIsBounded(t *testing.T) {
 
 // The moves that started before the throttle's limit was reached are much faster than the later ones.
 func TestAThrottledRebalanceTakesAsLongAsItsThrottleSays(t *testing.T) {
-	a := diaryOf(10)
-	a.Throttle = cluster.Throttle{BytesPerSecond: 100}
+	h := harnessOf(10)
+	h.Throttle = cluster.Throttle{BytesPerSecond: 100}
 	for vb := range uint16(5) {
-		a.Began(vb, a.at)
-		a.wait(time.Second)
-		a.Ended(vb, nil, a.at)
-		a.Moved(move.Progress{Done: int(vb) + 1}, a.at)
-		a.Carry(uint64(vb+1) * 60_000)
+		h.Began(vb, h.at)
+		h.wait(time.Second)
+		h.Ended(vb, nil, h.at)
+		h.Moved(move.Progress{Done: int(vb) + 1}, h.at)
+		h.Carry(uint64(vb+1) * 60_000)
 	}
-	p := a.View(a.at)
+	p := h.View(h.at)
 	assert.Equal(t, &cluster.Throttle{BytesPerSecond: 100}, p.Throttle)
 	assert.True(t, p.RemainingKnown)
 	assert.Equal(t, 5*600*time.Second, p.Remaining)
-	a.wait(time.Hour)
-	assert.True(t, a.View(a.at).RemainingKnown, "nothing has moved, as is to be expected")
+	h.wait(time.Hour)
+	assert.True(t, h.View(h.at).RemainingKnown, "nothing has moved, as is to be expected")
 }

@@ -67,7 +67,7 @@ func (p *moveProgress) enter(step cluster.Step, now time.Time) {
 	p.endStep(now)
 	p.steps = append(p.steps, cluster.StepTime{Step: step, Started: now})
 	p.advanced = now
-	if p.filled() {
+	if p.isBackfilled() {
 		p.fill()
 	}
 }
@@ -87,8 +87,8 @@ func (p *moveProgress) end(err error, now time.Time) {
 	}
 }
 
-// filled reports whether the backfill is over.
-func (p *moveProgress) filled() bool {
+// isBackfilled reports whether the backfill is over.
+func (p *moveProgress) isBackfilled() bool {
 	switch p.step() {
 	case "", cluster.StepFiles, cluster.StepReplica, cluster.StepStream, cluster.StepBackfill:
 		return false
@@ -121,7 +121,7 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 	left := c.items.total - c.items.done
 	c.items.total, c.items.counted = max(c.items.total, items), 1
 	switch {
-	case p.filled() || p.over() && p.err == nil:
+	case p.isBackfilled() || p.over() && p.err == nil:
 		c.items.done = c.items.total
 	case left > 0:
 		c.items.done = max(c.items.done, c.items.total-left)
@@ -132,7 +132,7 @@ func (p *moveProgress) setTotal(node string, items uint64) {
 // documents done. It reports whether the number is lower than ever before.
 func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	c := p.copy(node)
-	if c == nil || p.filled() {
+	if c == nil || p.isBackfilled() {
 		return false
 	}
 	c.items.total, c.items.counted = max(c.items.total, left), 1
@@ -144,10 +144,10 @@ func (p *moveProgress) setMissing(node string, left uint64) (advanced bool) {
 	return advanced
 }
 
-// part returns how much of the move is done, from 0 to 1. Most of it is the backfill, if its documents are counted.
-func (p *moveProgress) part() float64 {
+// fraction returns how much of the move is done, from 0 to 1. Most of it is the backfill, if its documents are counted.
+func (p *moveProgress) fraction() float64 {
 	const backfill = 0.8
-	if p.filled() {
+	if p.isBackfilled() {
 		return backfill
 	}
 	if items := p.items().amount(); items.Known == cluster.Counted && items.Total > 0 {

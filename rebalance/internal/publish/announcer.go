@@ -195,13 +195,13 @@ func (p *Publisher) sendToGuest(ctx context.Context, at target) error {
 	if at.bucket == NodeList {
 		return p.deliver(ctx, at, true, ready)
 	}
-	is, err := enginecmd.Ask(ctx, p.Send, 0, at.node, at.bucket, enginecmd.ReadGuest{Bucket: at.bucket})
+	guest, err := enginecmd.Ask(ctx, p.Send, 0, at.node, at.bucket, enginecmd.ReadGuest{Bucket: at.bucket})
 	switch {
 	case err != nil:
 		return err
-	case is.State != "" && is.State != engineconn.MapOnly:
+	case guest.State != "" && guest.State != engineconn.MapOnly:
 		return nil // a former server keeps the last map that lists it
-	case is.State == engineconn.MapOnly && sameContent(is.Map, ready.config):
+	case guest.State == engineconn.MapOnly && sameContent(guest.Map, ready.config):
 		return nil
 	}
 	err = p.deliver(ctx, at, true, ready)

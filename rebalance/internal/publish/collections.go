@@ -89,8 +89,8 @@ func activeOn(doc store.BucketDoc, node string) int {
 	return slices.IndexFunc(doc.Map, func(c vbmap.Chain) bool { return c.Active() == node })
 }
 
-// stored returns the store's manifest. Its Text is empty if there is none.
-func (p *Publisher) stored(doc store.BucketDoc) (m kv.Manifest) {
+// storedManifest returns the store's manifest. Its Text is empty if there is none.
+func (p *Publisher) storedManifest(doc store.BucketDoc) (m kv.Manifest) {
 	if len(doc.Collections) == 0 {
 		return m
 	}
@@ -105,7 +105,7 @@ func (p *Publisher) stored(doc store.BucketDoc) (m kv.Manifest) {
 // Manifest returns the newest manifest of a bucket's collections. While the store has none, all servers must answer, since any of them may have it.
 func (p *Publisher) Manifest(ctx context.Context, doc store.BucketDoc) (kv.Manifest, error) {
 	found, unread := p.manifests(ctx, doc, doc.Servers)
-	newest, _ := newestOf(p.stored(doc), found, doc.Servers)
+	newest, _ := newestOf(p.storedManifest(doc), found, doc.Servers)
 	if unread != nil && len(doc.Collections) == 0 {
 		return newest, unread
 	}
@@ -169,7 +169,7 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 		return false, err
 	}
 	found, unread := p.manifests(ctx, doc, nodes)
-	newest, ahead := newestOf(p.stored(doc), found, doc.Servers)
+	newest, ahead := newestOf(p.storedManifest(doc), found, doc.Servers)
 	if ahead != "" {
 		if newest, err = p.rebuildIfLost(ctx, bucket, ahead, uint16(activeOn(doc, ahead))); err != nil {
 			return false, fmt.Errorf("collections of the copies on %s: %w", ahead, err)
@@ -210,14 +210,14 @@ func (p *Publisher) shareManifest(ctx context.Context, bucket string, nodes []st
 
 // storeManifest stores a manifest unless the store has a newer one, and returns the stored one.
 func (p *Publisher) storeManifest(ctx context.Context, doc store.BucketDoc, m kv.Manifest) (kv.Manifest, error) {
-	if has := p.stored(doc); has.UID >= m.UID {
+	if has := p.storedManifest(doc); has.UID >= m.UID {
 		return has, nil
 	}
 	_, err := p.Buckets.Update(ctx, doc.Name, func(d *store.BucketDoc) error {
 		if d.UUID != doc.UUID {
 			return store.ErrNotFound // the bucket was replaced by another one
 		}
-		if has := p.stored(*d); has.UID >= m.UID {
+		if has := p.storedManifest(*d); has.UID >= m.UID {
 			m = has
 			return errAlreadyStored
 		}
@@ -232,9 +232,9 @@ func (p *Publisher) storeManifest(ctx context.Context, doc store.BucketDoc, m kv
 
 // setManifest sets a node's manifest. It returns a *[ManifestRefusedError] only if the node itself refuses it.
 func (p *Publisher) setManifest(ctx context.Context, bucket, node string, m kv.Manifest) error {
-	is, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.SetManifest{Manifest: m})
+	result, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, bucket, enginecmd.SetManifest{Manifest: m})
 	switch {
-	case is.Newer:
+	case result.Newer:
 		return errNewerManifest
 	case errors.Is(err, mcbp.StatusManifestAhead), errors.Is(err, mcbp.StatusInvalid),
 		errors.Is(err, mcbp.StatusNotSupported), errors.Is(err, mcbp.StatusTooBig):
@@ -263,8 +263,8 @@ func (p *Publisher) replaceForeign(ctx context.Context, doc store.BucketDoc, our
 	}
 	_, failed := engineconn.Each(slices.Sorted(maps.Keys(foreign)), func(node string) (struct{}, error) {
 		copies, err := enginecmd.Ask(ctx, p.Send, p.Limit, node, doc.Name, enginecmd.ReadCopies{})
-		for vb, is := range copies {
-			if is.State == mcbp.VBucketActive { // clearing the manifest would drop the node's documents
+		for vb, info := range copies {
+			if info.State == mcbp.VBucketActive { // clearing the manifest would drop the node's documents
 				err := fmt.Errorf("the node has a different collections manifest, which cannot be replaced while vbucket %d is active there", vb)
 				return struct{}{}, &ManifestRefusedError{Node: node, Err: err}
 			}
@@ -293,7 +293,7 @@ func (p *Publisher) rebuildIfLost(ctx context.Context, bucket, node string, vb u
 	if err != nil {
 		return recalled, err
 	}
-	if stored := p.stored(doc); stored.UID >= recalled.UID {
+	if stored := p.storedManifest(doc); stored.UID >= recalled.UID {
 		return stored, nil
 	}
 	uid := recalled.UID + 1 // copies don't report all properties of collections, so the rebuilt manifest needs a new uid

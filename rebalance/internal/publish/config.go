@@ -105,27 +105,27 @@ const firstGeneration = 1
 // encode returns the configuration. nodes, nodesExt and serverList list the same nodes in the same order, because clients
 // differ in which of them they index. It fails if the map names a node that is not a server, or an address is not
 // host:port.
-func (c bucketMap) encode() ([]byte, error) {
-	out, err := c.config()
+func (m bucketMap) encode() ([]byte, error) {
+	out, err := m.config()
 	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(out)
 }
 
-func (c bucketMap) config() (configJSON, error) {
+func (m bucketMap) config() (configJSON, error) {
 	out := configJSON{
-		Revision: c.Revision, Epoch: max(c.Generation, firstGeneration), Name: c.Bucket, UUID: c.UUID, Cluster: c.Cluster, Locator: "vbucket",
-		Capabilities: c.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: c.Replicas},
+		Revision: m.Revision, Epoch: max(m.Generation, firstGeneration), Name: m.Bucket, UUID: m.UUID, Cluster: m.Cluster, Locator: "vbucket",
+		Capabilities: m.Clients.Capabilities, VBuckets: vbucketTable{HashAlgorithm: "CRC", Replicas: m.Replicas},
 	}
 	if out.Capabilities == nil {
 		out.Capabilities = defaultCapabilities
 	}
 	var err error
-	if out.NodesExt, err = configNodesExt(c.Servers, c.TLS, managerOf(c.Clients)); err != nil {
+	if out.NodesExt, err = configNodesExt(m.Servers, m.TLS, managerOf(m.Clients)); err != nil {
 		return out, err
 	}
-	for i, server := range c.Servers {
+	for i, server := range m.Servers {
 		ext := out.NodesExt[i]
 		node := configNode{Hostname: net.JoinHostPort(ext.Hostname, strconv.Itoa(managementPort)), Ports: map[string]int{}}
 		if port, ok := ext.Services["kv"]; ok {
@@ -134,10 +134,10 @@ func (c bucketMap) config() (configJSON, error) {
 		out.Nodes = append(out.Nodes, node)
 		out.VBuckets.Servers = append(out.VBuckets.Servers, server.Addr)
 	}
-	if out.VBuckets.Map, err = c.indices(c.Map); err != nil {
+	if out.VBuckets.Map, err = m.indices(m.Map); err != nil {
 		return out, err
 	}
-	if out.VBuckets.Forward, err = c.indices(c.Target); err != nil {
+	if out.VBuckets.Forward, err = m.indices(m.Target); err != nil {
 		return out, err
 	}
 	return out, nil
@@ -218,15 +218,15 @@ func encodeNodeList(revision int64, nodes []Node, tls bool, m manager) ([]byte, 
 }
 
 // indices replaces node names by their index, -1 for none. Every chain gets replicas + 1 entries.
-func (c bucketMap) indices(chains vbmap.Map) ([][]int, error) {
+func (m bucketMap) indices(chains vbmap.Map) ([][]int, error) {
 	if chains == nil {
 		return nil, nil
 	}
-	places := make(map[string]int, len(c.Servers))
-	for i, server := range c.Servers {
+	places := make(map[string]int, len(m.Servers))
+	for i, server := range m.Servers {
 		places[server.Name] = i
 	}
-	table, width := make([][]int, len(chains)), c.Replicas+1
+	table, width := make([][]int, len(chains)), m.Replicas+1
 	all := slices.Repeat([]int{-1}, width*len(chains))
 	for vb, chain := range chains {
 		row := all[vb*width:][:width]
@@ -258,22 +258,22 @@ type Published struct {
 
 // Parse reads a node's configuration. The result is zero if it is not a map of this bucket.
 func Parse(text []byte, bucket string) Published {
-	var m Published
-	if json.Unmarshal(text, &m) != nil || m.Name != bucket {
+	var p Published
+	if json.Unmarshal(text, &p) != nil || p.Name != bucket {
 		return Published{}
 	}
-	return m
+	return p
 }
 
 // Version returns the version of the map.
-func (m Published) Version() store.Version {
-	return store.Version{Generation: m.Epoch, Revision: m.Revision}
+func (p Published) Version() store.Version {
+	return store.Version{Generation: p.Epoch, Revision: p.Revision}
 }
 
 // Document converts the map to a document for the store. name returns the name of the node at an address.
-func (m Published) Document(name func(addr string) (string, error)) (doc store.BucketDoc, err error) {
-	table := m.VBuckets
-	doc = store.BucketDoc{Name: m.Name, UUID: m.UUID, VBuckets: len(table.Map), Replicas: table.Replicas}
+func (p Published) Document(name func(addr string) (string, error)) (doc store.BucketDoc, err error) {
+	table := p.VBuckets
+	doc = store.BucketDoc{Name: p.Name, UUID: p.UUID, VBuckets: len(table.Map), Replicas: table.Replicas}
 	for _, addr := range table.Servers {
 		server, err := name(addr)
 		if err != nil {
@@ -281,14 +281,14 @@ func (m Published) Document(name func(addr string) (string, error)) (doc store.B
 		}
 		doc.Servers = append(doc.Servers, server)
 	}
-	if doc.Map, err = named(table.Map, doc.Servers); err == nil && table.Forward != nil {
-		doc.Target, err = named(table.Forward, doc.Servers)
+	if doc.Map, err = withNodeNames(table.Map, doc.Servers); err == nil && table.Forward != nil {
+		doc.Target, err = withNodeNames(table.Forward, doc.Servers)
 	}
 	return doc, err
 }
 
-// named replaces indices by node names.
-func named(table [][]int, servers []string) (vbmap.Map, error) {
+// withNodeNames replaces indices by node names.
+func withNodeNames(table [][]int, servers []string) (vbmap.Map, error) {
 	m := make(vbmap.Map, len(table))
 	for vb, row := range table {
 		for _, place := range row {

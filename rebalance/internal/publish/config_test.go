@@ -36,9 +36,9 @@ func TestClusterConfigIsWhatClientsNeed(t *testing.T) {
 
 // Nodes that use TLS only advertise TLS ports, so clients without TLS get none.
 func TestClusterConfigOfNodesWithTLS(t *testing.T) {
-	c := someConfig()
-	c.TLS = true
-	text, err := c.encode()
+	m := someConfig()
+	m.TLS = true
+	text, err := m.encode()
 	require.NoError(t, err)
 	var parsed configJSON
 	require.NoError(t, json.Unmarshal(text, &parsed))
@@ -53,9 +53,9 @@ func TestClusterConfigOfNodesWithTLS(t *testing.T) {
 
 // Clients outside skip entries without an external address, and the indices of the map would then name the wrong nodes.
 func TestAllEntriesGetAnExternalAddressIfOneHasIt(t *testing.T) {
-	c := someConfig()
-	c.Servers[1].External, c.Clients.Management = "gate:6000", "m:8091"
-	config, err := c.config()
+	m := someConfig()
+	m.Servers[1].External, m.Clients.Management = "gate:6000", "m:8091"
+	config, err := m.config()
 	require.NoError(t, err)
 	var external []alternate
 	for _, entry := range config.NodesExt {
@@ -70,9 +70,9 @@ func TestAllEntriesGetAnExternalAddressIfOneHasIt(t *testing.T) {
 }
 
 func TestClusterConfigHasTheFastForwardMap(t *testing.T) {
-	c := someConfig()
-	c.Target = vbmap.Map{{"n1", "n0"}, {"n1", "n0"}, {"n0", "n1"}}
-	text, err := c.encode()
+	m := someConfig()
+	m.Target = vbmap.Map{{"n1", "n0"}, {"n1", "n0"}, {"n0", "n1"}}
+	text, err := m.encode()
 	require.NoError(t, err)
 	var parsed struct {
 		Table struct {
@@ -84,13 +84,13 @@ func TestClusterConfigHasTheFastForwardMap(t *testing.T) {
 }
 
 func TestClusterConfigRefusesUnknownNodes(t *testing.T) {
-	c := someConfig()
-	c.Map[0][1] = "n9"
-	_, err := c.encode()
+	m := someConfig()
+	m.Map[0][1] = "n9"
+	_, err := m.encode()
 	require.EqualError(t, err, `vb 0: unknown node "n9"`)
-	c = someConfig()
-	c.Servers[0].Addr = "nowhere"
-	_, err = c.encode()
+	m = someConfig()
+	m.Servers[0].Addr = "nowhere"
+	_, err = m.encode()
 	require.ErrorContains(t, err, "node n1: ")
 }
 
@@ -106,11 +106,11 @@ func TestTheListOfNodesIsWhatClientsNeed(t *testing.T) {
 
 // Clients ask every listed management port whether the cluster is ready, so only list ports that answer and have the protocol that clients use. Some clients also use the other port to distinguish nodes.
 func TestTheMapListsTheManagersAddress(t *testing.T) {
-	c := someConfig()
-	c.Clients = store.ClientInfo{Management: "manager.example:9100"}
+	m := someConfig()
+	m.Clients = store.ClientInfo{Management: "manager.example:9100"}
 	for _, tls := range []bool{false, true} {
-		c.TLS = tls
-		text, err := c.encode()
+		m.TLS = tls
+		text, err := m.encode()
 		require.NoError(t, err)
 		var parsed configJSON
 		require.NoError(t, json.Unmarshal(text, &parsed))
@@ -125,7 +125,7 @@ func TestTheMapListsTheManagersAddress(t *testing.T) {
 		}
 		assert.Equal(t, want, parsed.NodesExt)
 		assert.Len(t, parsed.Nodes, 2, "it has no documents")
-		text, err = encodeNodeList(7, c.Servers, tls, managerOf(c.Clients))
+		text, err = encodeNodeList(7, m.Servers, tls, managerOf(m.Clients))
 		require.NoError(t, err)
 		var list nodeListJSON
 		require.NoError(t, json.Unmarshal(text, &list))

@@ -77,7 +77,7 @@ const RetryPause = time.Second
 // AttemptLimit is the timeout of one attempt to send a node something.
 const AttemptLimit = 10 * time.Second
 
-// publishTimeout is the timeout for callers that wait for a map to be published: first for an attempt under way, then for their own. The
+// publishTimeout is the timeout for callers that wait for a map to be published: first for an attempt in progress, then for their own. The
 // extra time lets the answer arrive first, because it says more than a timeout.
 const publishTimeout = 2*AttemptLimit + 2*time.Second
 
@@ -92,7 +92,7 @@ type (
 		After time.Duration
 		Due   any
 	}
-	// sendMap sends a configuration to a node. The result is reported to machine.mapSent.
+	// sendMap sends a configuration to a node. The result is reported to machine.handleMapSent.
 	sendMap struct {
 		To  target
 		Map config
@@ -129,46 +129,46 @@ func newMachine(minBatchDelay time.Duration) *machine {
 
 func (m *machine) emit(e effect) { m.effects = append(m.effects, e) }
 
-// take returns the pending effects, and clears them.
-func (m *machine) take() []effect {
+// takeEffects returns the pending effects, and clears them.
+func (m *machine) takeEffects() []effect {
 	effects := m.effects
 	m.effects = nil
 	return effects
 }
 
-// changed records that a bucket's map has changed.
-func (m *machine) changed(bucket string) []effect {
+// handleMapChange records that a bucket's map has changed.
+func (m *machine) handleMapChange(bucket string) []effect {
 	m.read(bucket)
-	return m.take()
+	return m.takeEffects()
 }
 
-// admissionChanged updates the list of nodes, but never publishes the first one: until somebody asks
+// handleAdmissionChanged updates the list of nodes, but never publishes the first one: until somebody asks
 // for that, the store may be an outdated copy.
-func (m *machine) admissionChanged() []effect {
+func (m *machine) handleAdmissionChanged() []effect {
 	if pub := m.publication(NodeList); pub.reading || pub.newest.revision > 0 {
 		m.read(NodeList)
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
 // replicaDelay is how long a new replica may stay unknown to clients.
 const replicaDelay = 500 * time.Millisecond
 
-// replicaAdded records a change that no client waits for. It goes out with the next map, or after replicaDelay.
-func (m *machine) replicaAdded(bucket string) []effect {
+// handleReplicaAdded records a change that no client waits for. It goes out with the next map, or after replicaDelay.
+func (m *machine) handleReplicaAdded(bucket string) []effect {
 	if pub := m.publication(bucket); !pub.deferred {
 		pub.deferred = true
 		m.emit(arm{replicaDelay, deferredDue{bucket}})
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
-// deferredDue publishes the new replicas, unless another map has done so.
-func (m *machine) deferredDue(bucket string) []effect {
+// handleDeferredDue publishes the new replicas, unless another map has done so.
+func (m *machine) handleDeferredDue(bucket string) []effect {
 	if m.publication(bucket).deferred {
 		m.read(bucket)
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
 // awaitPublished adds a caller that waits until the nodes have the current map and list.
@@ -179,7 +179,7 @@ func (m *machine) awaitPublished(id int, bucket string) []effect {
 		pub.nextRead = append(pub.nextRead, answer)
 		m.read(name)
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
 func (m *machine) settle(a *pendingAnswer, err error) {
@@ -216,7 +216,7 @@ func (m *machine) read(bucket string) {
 func (m *machine) reread(bucket string) []effect {
 	m.publication(bucket).rereading = false
 	m.read(bucket)
-	return m.take()
+	return m.takeEffects()
 }
 
 // mapRead handles the result of a read.
@@ -227,12 +227,12 @@ func (m *machine) mapRead(bucket string, ready config, err error) []effect {
 		m.distribute(bucket, pub, ready)
 		m.startBatch(bucket, pub, ready)
 	} else {
-		m.readFailed(bucket, pub, err)
+		m.handleReadFailed(bucket, pub, err)
 	}
 	if pub.again {
 		m.read(bucket)
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
 const (
@@ -263,25 +263,25 @@ func (m *machine) batchDue(bucket string) []effect {
 	if pub.again {
 		m.read(bucket)
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
-func (m *machine) readFailed(bucket string, pub *publication, err error) {
+func (m *machine) handleReadFailed(bucket string, pub *publication, err error) {
 	for _, answer := range pub.thisRead {
 		m.settle(answer, err)
 	}
 	pub.thisRead = nil
 	switch {
 	case errors.Is(err, store.ErrNotFound):
-		m.gone(bucket, pub)
+		m.handleBucketDeleted(bucket, pub)
 	case !pub.rereading:
 		pub.rereading = true
 		m.emit(arm{RetryPause, rereadDue{bucket}})
 	}
 }
 
-// gone cancels all deliveries of a bucket that has been deleted.
-func (m *machine) gone(bucket string, pub *publication) {
+// handleBucketDeleted cancels all deliveries of a bucket that has been deleted.
+func (m *machine) handleBucketDeleted(bucket string, pub *publication) {
 	if len(pub.deliveries) == 0 {
 		return
 	}
@@ -331,16 +331,16 @@ func (m *machine) distribute(bucket string, pub *publication, ready config) {
 	}
 }
 
-// configLost records that a node has lost its configuration, for example in a restart.
-func (m *machine) configLost(bucket, node string) []effect {
+// handleConfigLost records that a node has lost its configuration, for example in a restart.
+func (m *machine) handleConfigLost(bucket, node string) []effect {
 	for _, name := range []string{bucket, NodeList} {
 		pub := m.publication(name)
 		if l := pub.deliveries[node]; l != nil {
-			l.sent, l.repeat = 0, l.sending // an attempt under way may have arrived before the restart
+			l.sent, l.repeat = 0, l.sending // an attempt in progress may have arrived before the restart
 			m.advance(pub, target{name, node}, l)
 		}
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
 // advance takes the next step for a node: it starts an attempt or ends the delivery. It does nothing during an attempt, or if the node is
@@ -362,8 +362,8 @@ func (m *machine) drop(pub *publication, at target) {
 	m.emit(dropDelivery{at})
 }
 
-// mapSent handles the result of an attempt.
-func (m *machine) mapSent(at target, revision int64, err error) []effect {
+// handleMapSent handles the result of an attempt.
+func (m *machine) handleMapSent(at target, revision int64, err error) []effect {
 	pub := m.publication(at.bucket)
 	l := pub.deliveries[at.node]
 	l.sending = false
@@ -385,7 +385,7 @@ func (m *machine) mapSent(at target, revision int64, err error) []effect {
 			l.retryTimer = m.arm(RetryPause, at)
 		}
 	}
-	return m.take()
+	return m.takeEffects()
 }
 
 func (m *machine) arm(after time.Duration, at target) int {
@@ -409,7 +409,7 @@ func (m *machine) deliveryDue(at target, timer int) []effect {
 		return nil
 	}
 	m.advance(pub, at, l)
-	return m.take()
+	return m.takeEffects()
 }
 
 // noteResult marks a node as done or failed for all waiters.

@@ -25,7 +25,7 @@ func mapOf(revision int64, servers ...string) config {
 func publishing(t *testing.T) *machine {
 	t.Helper()
 	m := newMachine(0)
-	require.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"))
+	require.Equal(t, []effect{readMap{"orders"}}, m.handleMapChange("orders"))
 	require.Equal(t, []effect{
 		sendMap{target{"orders", "a"}, mapOf(1, "a", "b")}, sendMap{target{"orders", "b"}, mapOf(1, "a", "b")}, readMap{NodeList},
 	}, m.mapRead("orders", mapOf(1, "a", "b"), nil))
@@ -41,7 +41,7 @@ func TestAWaiterForAMissingBucketIsAnswered(t *testing.T) {
 
 func TestAWaiterIsNotAnsweredFromAnEarlierRead(t *testing.T) {
 	m := newMachine(0)
-	m.changed("orders")
+	m.handleMapChange("orders")
 	assert.Equal(t, []effect{readMap{NodeList}}, m.awaitPublished(1, "orders"))
 	assert.Equal(t, []effect{readMap{"orders"}}, m.mapRead("orders", mapOf(1), nil))
 	assert.NotContains(t, m.mapRead(NodeList, mapOf(1), nil), answer{ID: 1})
@@ -50,9 +50,9 @@ func TestAWaiterIsNotAnsweredFromAnEarlierRead(t *testing.T) {
 
 func TestFailedReadsShareOneRetry(t *testing.T) {
 	m := newMachine(0)
-	m.changed("orders")
+	m.handleMapChange("orders")
 	assert.Equal(t, []effect{arm{RetryPause, rereadDue{"orders"}}}, m.mapRead("orders", config{}, errInjected))
-	assert.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"))
+	assert.Equal(t, []effect{readMap{"orders"}}, m.handleMapChange("orders"))
 	assert.Empty(t, m.mapRead("orders", config{}, errInjected), "a retry is already scheduled")
 	assert.Equal(t, []effect{readMap{"orders"}}, m.reread("orders"))
 	assert.Equal(t, []effect{arm{RetryPause, rereadDue{"orders"}}}, m.mapRead("orders", config{}, errInjected))
@@ -66,80 +66,80 @@ func TestChangesSoonAfterALargeMapGoOutTogether(t *testing.T) {
 		ready.config = make([]byte, 1_000_000)
 		return ready
 	}
-	m.changed("orders")
+	m.handleMapChange("orders")
 	assert.Contains(t, m.mapRead("orders", large(2), nil), arm{60 * time.Millisecond, batchDue{"orders"}})
-	assert.Empty(t, m.changed("orders"))
-	assert.Empty(t, m.changed("orders"))
+	assert.Empty(t, m.handleMapChange("orders"))
+	assert.Empty(t, m.handleMapChange("orders"))
 	assert.Contains(t, m.awaitPublished(1, "orders"), readMap{"orders"}, "somebody waits for it")
-	assert.Empty(t, m.changed("orders"))
+	assert.Empty(t, m.handleMapChange("orders"))
 	assert.Empty(t, m.mapRead("orders", large(3), nil), "the last change has to wait")
 	assert.Equal(t, []effect{readMap{"orders"}}, m.batchDue("orders"))
 	assert.Equal(t, []effect{arm{60 * time.Millisecond, batchDue{"orders"}}}, m.mapRead("orders", large(4), nil))
 	assert.Empty(t, m.batchDue("orders"))
-	assert.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"))
+	assert.Equal(t, []effect{readMap{"orders"}}, m.handleMapChange("orders"))
 }
 
 // Each map costs a request to every node, however small it is.
 func TestChangesSoonAfterASmallMapGoOutTogether(t *testing.T) {
 	m := newMachine(minBatchDelay)
-	m.changed("orders")
+	m.handleMapChange("orders")
 	assert.Contains(t, m.mapRead("orders", mapOf(1, "a"), nil), arm{minBatchDelay, batchDue{"orders"}})
-	assert.Empty(t, m.changed("orders"))
-	assert.Empty(t, m.changed("orders"))
+	assert.Empty(t, m.handleMapChange("orders"))
+	assert.Empty(t, m.handleMapChange("orders"))
 	assert.Equal(t, []effect{readMap{"orders"}}, m.batchDue("orders"))
 }
 
 func TestNewReplicasWaitForALargerBatch(t *testing.T) {
 	m := newMachine(0)
 	timer := []effect{arm{replicaDelay, deferredDue{"orders"}}}
-	assert.Equal(t, timer, m.replicaAdded("orders"))
-	assert.Empty(t, m.replicaAdded("orders"))
-	assert.Equal(t, []effect{readMap{"orders"}}, m.deferredDue("orders"))
-	assert.Equal(t, timer, m.replicaAdded("orders"), "the read may have missed this one")
+	assert.Equal(t, timer, m.handleReplicaAdded("orders"))
+	assert.Empty(t, m.handleReplicaAdded("orders"))
+	assert.Equal(t, []effect{readMap{"orders"}}, m.handleDeferredDue("orders"))
+	assert.Equal(t, timer, m.handleReplicaAdded("orders"), "the read may have missed this one")
 	m.mapRead("orders", mapOf(1, "a"), nil)
 
-	assert.Equal(t, []effect{readMap{"orders"}}, m.changed("orders"), "a new active doesn't wait")
+	assert.Equal(t, []effect{readMap{"orders"}}, m.handleMapChange("orders"), "a new active doesn't wait")
 	m.mapRead("orders", mapOf(2, "a"), nil)
-	assert.Empty(t, m.deferredDue("orders"), "its map has the replica too")
+	assert.Empty(t, m.handleDeferredDue("orders"), "its map has the replica too")
 }
 
 // An engine that is restarted has forgotten its maps, however new they were.
 func TestANodeThatHasLostItsMapIsSentItAgain(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}
 	m := publishing(t)
-	m.mapSent(a, 1, nil)
-	assert.Equal(t, []effect{sendMap{a, mapOf(1, "a", "b")}}, m.configLost("orders", "a"))
-	assert.Empty(t, m.configLost("orders", "b"), "one is under way")
-	assert.Contains(t, m.mapSent(b, 1, nil), sendMap{b, mapOf(1, "a", "b")})
-	assert.Empty(t, m.configLost("orders", "c"))
+	m.handleMapSent(a, 1, nil)
+	assert.Equal(t, []effect{sendMap{a, mapOf(1, "a", "b")}}, m.handleConfigLost("orders", "a"))
+	assert.Empty(t, m.handleConfigLost("orders", "b"), "one is under way")
+	assert.Contains(t, m.handleMapSent(b, 1, nil), sendMap{b, mapOf(1, "a", "b")})
+	assert.Empty(t, m.handleConfigLost("orders", "c"))
 }
 
 // A leaving node still gets the last map that lists it, but no later one.
 func TestALeavingNodeGetsTheLastMapThatListsIt(t *testing.T) {
 	a, b := target{"orders", "a"}, target{"orders", "b"}
 	m := publishing(t)
-	m.mapSent(a, 1, nil)
-	m.changed("orders")
+	m.handleMapSent(a, 1, nil)
+	m.handleMapChange("orders")
 	m.mapRead("orders", mapOf(2, "a", "b"), nil)
-	m.mapSent(a, 2, nil)
-	m.changed("orders")
+	m.handleMapSent(a, 2, nil)
+	m.handleMapChange("orders")
 	assert.Equal(t, []effect{sendMap{a, mapOf(3, "a")}}, m.mapRead("orders", mapOf(3, "a"), nil))
 	assert.Equal(t, []effect{
 		arm{AttemptLimit, deliveryDue{b, 2}}, sendMap{b, mapOf(2, "a", "b")},
-	}, m.mapSent(b, 1, nil))
-	assert.Equal(t, []effect{dropDelivery{b}}, m.mapSent(b, 2, nil))
+	}, m.handleMapSent(b, 1, nil))
+	assert.Equal(t, []effect{dropDelivery{b}}, m.handleMapSent(b, 2, nil))
 	assert.Empty(t, m.deliveryDue(b, 2), "gone")
 }
 
 func TestAnAttemptBegunBeforeTheRepeatTimerDoesNotCountAsTheRepeat(t *testing.T) {
 	a := target{"orders", "a"}
 	m := publishing(t)
-	assert.Equal(t, []effect{arm{AttemptLimit, deliveryDue{a, 1}}}, m.mapSent(a, 1, nil))
-	m.changed("orders")
+	assert.Equal(t, []effect{arm{AttemptLimit, deliveryDue{a, 1}}}, m.handleMapSent(a, 1, nil))
+	m.handleMapChange("orders")
 	m.mapRead("orders", mapOf(2, "a", "b"), nil)
 	assert.Empty(t, m.deliveryDue(a, 1), "revision 2 is under way")
-	assert.Equal(t, []effect{sendMap{a, mapOf(2, "a", "b")}}, m.mapSent(a, 2, nil))
-	assert.Empty(t, m.mapSent(a, 2, nil))
+	assert.Equal(t, []effect{sendMap{a, mapOf(2, "a", "b")}}, m.handleMapSent(a, 2, nil))
+	assert.Empty(t, m.handleMapSent(a, 2, nil))
 }
 
 // The list of nodes may reflect a set of servers that no read of the bucket ever sees.
@@ -164,7 +164,7 @@ func TestTheNodeListIsReadAgainIfItDisagreesWithABucket(t *testing.T) {
 	}
 	m := publishing(t)
 	m.mapRead(NodeList, list(1, "a", "b"), nil)
-	m.changed("orders")
+	m.handleMapChange("orders")
 	assert.NotContains(t, m.mapRead("orders", mapOf(2, "a", "b"), nil), readMap{NodeList}, "as it was read")
 }
 
@@ -249,14 +249,14 @@ func (h *publisherHistory) die() {
 	h.machine, h.reads, h.timers = newMachine(0), nil, nil
 	clear(h.open)
 	clear(h.taken)
-	h.perform(h.machine.changed("orders"))
+	h.perform(h.machine.handleMapChange("orders"))
 }
 
 func (h *publisherHistory) event() {
 	switch rapid.IntRange(0, 12).Draw(h.t, "kind") {
 	case 0, 1:
 		h.change()
-		h.perform(h.machine.changed("orders"))
+		h.perform(h.machine.handleMapChange("orders"))
 	case 2, 3:
 		h.lastID++
 		h.open[h.lastID] = question{h.store.revision, map[string][]config{}}
@@ -308,11 +308,11 @@ func (h *publisherHistory) pickSend() sendMap {
 func (h *publisherHistory) endSend(sent sendMap, fails bool) {
 	if fails {
 		h.giveUp(sent)
-		h.perform(h.machine.mapSent(sent.To, sent.Map.revision, errInjected))
+		h.perform(h.machine.handleMapSent(sent.To, sent.Map.revision, errInjected))
 		return
 	}
 	h.held[sent.To], h.taken[sent.To] = sent.Map.revision, sent.Map.revision
-	h.perform(h.machine.mapSent(sent.To, sent.Map.revision, nil))
+	h.perform(h.machine.handleMapSent(sent.To, sent.Map.revision, nil))
 }
 
 func (h *publisherHistory) giveUp(sent sendMap) {
@@ -386,7 +386,7 @@ func (h *publisherHistory) perform(effects []effect) {
 				}
 			}
 		case answer:
-			h.answered(e)
+			h.handleAnswer(e)
 		}
 	}
 }
@@ -406,7 +406,7 @@ func (h *publisherHistory) arm(e arm) {
 	h.timers = append(h.timers, publisherTimer{arm: e, due: h.now + e.After})
 }
 
-func (h *publisherHistory) answered(e answer) {
+func (h *publisherHistory) handleAnswer(e answer) {
 	q, ok := h.open[e.ID]
 	require.True(h.t, ok, "answered twice, or never asked")
 	delete(h.open, e.ID)

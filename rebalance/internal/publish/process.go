@@ -75,14 +75,14 @@ func (p *process) HandleCall(c *actors.Context, from actors.From, msg any) error
 func (p *process) HandleCast(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case changed:
-		p.perform(c, p.machine.changed(m.bucket))
+		p.perform(c, p.machine.handleMapChange(m.bucket))
 	case replicaAdded:
-		p.perform(c, p.machine.replicaAdded(m.bucket))
+		p.perform(c, p.machine.handleReplicaAdded(m.bucket))
 	case admissionChanged:
-		p.perform(c, p.machine.admissionChanged())
+		p.perform(c, p.machine.handleAdmissionChanged())
 	case returned:
 		delete(p.dead, m.node)
-		p.perform(c, p.machine.configLost(m.bucket, m.node))
+		p.perform(c, p.machine.handleConfigLost(m.bucket, m.node))
 	case moved:
 		delete(p.dead, m.node)
 		for to := range p.attempts {
@@ -121,13 +121,13 @@ func (p *process) HandleInfo(c *actors.Context, msg any) error {
 		default:
 			p.log.Warn("map_not_published", "bucket", m.to.bucket, "node", m.to.node, "err", m.err)
 		}
-		p.perform(c, p.machine.mapSent(m.to, m.revision, m.err))
+		p.perform(c, p.machine.handleMapSent(m.to, m.revision, m.err))
 	case rereadDue:
 		p.perform(c, p.machine.reread(m.bucket))
 	case batchDue:
 		p.perform(c, p.machine.batchDue(m.bucket))
 	case deferredDue:
-		p.perform(c, p.machine.deferredDue(m.bucket))
+		p.perform(c, p.machine.handleDeferredDue(m.bucket))
 	case deliveryDue:
 		p.perform(c, p.machine.deliveryDue(m.to, m.timer))
 	default:
@@ -179,7 +179,7 @@ func (p *process) stillDead(node string) bool { return p.dead[node] != nil && p.
 // send starts an attempt. A dead node is only tried again if a caller is waiting, because the caller may know that it is back before the health checks do.
 func (p *process) send(c *actors.Context, to target, ready config) {
 	if p.stillDead(to.node) && len(p.callers) == 0 {
-		p.perform(c, p.machine.mapSent(to, ready.revision, p.dead[to.node]))
+		p.perform(c, p.machine.handleMapSent(to, ready.revision, p.dead[to.node]))
 		return
 	}
 	attempt, end := context.WithTimeout(c.Ctx(), AttemptLimit)

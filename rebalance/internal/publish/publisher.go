@@ -44,7 +44,7 @@ type Guard interface {
 	// Node returns an error if a node must not be used, as far as is known.
 	Node(node string) error
 	// Engine returns an error if a node with this identity must not be used.
-	Engine(node string, is Identity) error
+	Engine(node string, identity Identity) error
 	// Bucket returns an error if a bucket must not be used.
 	Bucket(ctx context.Context, bucket string) error
 	// Map returns an error if a node must not get the map of a bucket.

@@ -48,14 +48,14 @@ const preparations = 3
 // nextBucket is called before a bucket is first prepared.
 func (m *abortMachine) nextBucket(name string) { m.bucket, m.restarts = name, 0 }
 
-// preparing is called for each preparation. It reports whether a node has restarted since the last one, so that all buckets need repair.
-func (m *abortMachine) preparing() (afterRestart bool) {
+// beginPreparation is called for each preparation. It reports whether a node has restarted since the last one, so that all buckets need repair.
+func (m *abortMachine) beginPreparation() (afterRestart bool) {
 	afterRestart, m.restarted = m.restarted != "", ""
 	return afterRestart
 }
 
-// prepared handles the result of a preparation. If the rebalance carries on, the moves may begin.
-func (m *abortMachine) prepared(err error) verdict {
+// handlePrepared handles the result of a preparation. If the rebalance carries on, the moves may begin.
+func (m *abortMachine) handlePrepared(err error) verdict {
 	switch {
 	case m.restarted != "" && !m.stopping:
 		if m.restarts++; m.restarts == preparations {
@@ -70,9 +70,9 @@ func (m *abortMachine) prepared(err error) verdict {
 	return verdict{}
 }
 
-// nodeRestarted ends the moves, because the janitor has to compare the restarted node with its replicas before it may serve clients. Before the
+// handleNodeRestarted ends the moves, because the janitor has to compare the restarted node with its replicas before it may serve clients. Before the
 // first move, the preparation is simply repeated.
-func (m *abortMachine) nodeRestarted(node string) verdict {
+func (m *abortMachine) handleNodeRestarted(node string) verdict {
 	switch cause := (&cluster.NodeRestartedError{Node: node}); {
 	case m.blaming:
 		return verdict{reportNow, cause}
@@ -83,13 +83,13 @@ func (m *abortMachine) nodeRestarted(node string) verdict {
 	return verdict{}
 }
 
-// nodeFailed handles the failure of a node that the rebalance needs, given its cause and whether the node may return. overdue means that the node has had
+// handleNodeFailed handles the failure of a node that the rebalance needs, given its cause and whether the node may return. overdue means that the node has had
 // enough time to return.
-func (m *abortMachine) nodeFailed(is nodes.Verdict, why error, overdue bool) verdict {
+func (m *abortMachine) handleNodeFailed(current nodes.Verdict, why error, overdue bool) verdict {
 	switch {
-	case is == nodes.Fine, m.stopping, m.blaming:
+	case current == nodes.Fine, m.stopping, m.blaming:
 		return verdict{}
-	case is == nodes.MayReturn && !overdue:
+	case current == nodes.MayReturn && !overdue:
 		return verdict{action: awaitNode}
 	case m.moving:
 		return verdict{abortMoves, why}

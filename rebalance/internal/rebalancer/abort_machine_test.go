@@ -36,10 +36,10 @@ func TestNodeFailuresAbortARebalanceDependingOnItsStage(t *testing.T) {
 		// want is for a rebalance that is preparing, moving, stopping, and finding the node to blame.
 		want [4]action
 	}{
-		"a restart":                {func(m *abortMachine) verdict { return m.nodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow}},
-		"a node that may return":   {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode}},
-		"a node that is overdue":   {func(m *abortMachine) verdict { return m.nodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves}},
-		"a node that won't return": {func(m *abortMachine) verdict { return m.nodeFailed(nodes.Hopeless, io.EOF, false) }, [4]action{abortWork, abortMoves}},
+		"a restart":                {func(m *abortMachine) verdict { return m.handleNodeRestarted("n1") }, [4]action{carryOn, abortMoves, abortMoves, reportNow}},
+		"a node that may return":   {func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.MayReturn, io.EOF, false) }, [4]action{awaitNode, awaitNode}},
+		"a node that is overdue":   {func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.MayReturn, io.EOF, true) }, [4]action{abortWork, abortMoves}},
+		"a node that won't return": {func(m *abortMachine) verdict { return m.handleNodeFailed(nodes.Hopeless, io.EOF, false) }, [4]action{abortWork, abortMoves}},
 	} {
 		var got [4]action
 		for i, m := range states {
@@ -53,8 +53,8 @@ func TestNodeFailuresAbortARebalanceDependingOnItsStage(t *testing.T) {
 func TestABucketIsPreparedThreeTimesAtMost(t *testing.T) {
 	var m abortMachine
 	for i, want := range []verdict{{action: prepareAgain}, {action: prepareAgain}, {abortWork, &cluster.NodeRestartedError{Node: "n1"}}} {
-		assert.Equal(t, i > 0, m.preparing())
-		m.nodeRestarted("n1")
-		assert.Equal(t, want, m.prepared(nil))
+		assert.Equal(t, i > 0, m.beginPreparation())
+		m.handleNodeRestarted("n1")
+		assert.Equal(t, want, m.handlePrepared(nil))
 	}
 }

@@ -90,7 +90,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := w.repaired(report); err != nil {
+	if err := w.checkRepaired(report); err != nil {
 		return err
 	}
 	epoch, err := w.Buckets.NextEpoch(ctx)
@@ -115,7 +115,7 @@ func (w *bucketWork) prepare(ctx context.Context) error {
 		w.evicts = w.Planner.Evictions(ctx, target)
 		return w.Janitor.Recreating(ctx, target)
 	}
-	// Nothing has moved. If the target stayed in the store, the janitor would mistake the kept copies for parts of unfinished moves.
+	// Nothing has moved. If the target stayed in the store, the janitor would mistake the diverged copies for parts of unfinished moves.
 	if _, err := w.Buckets.UpdateClaimed(ctx, w.name, w.token.Epoch, func(d *store.BucketDoc) error { d.Target = w.former; return nil }); err != nil {
 		return errors.Join(refusal, err)
 	}
@@ -357,9 +357,9 @@ func (w *bucketWork) verify(ctx context.Context, doc store.BucketDoc, leaving []
 	}
 }
 
-// repaired returns nil if the bucket can be moved after the janitor's run. Lost vbuckets are no obstacle, since the rebalance recreates
+// checkRepaired returns nil if the bucket can be moved after the janitor's run. Lost vbuckets are no obstacle, since the rebalance recreates
 // them empty, unless a failed-over or returning node may still have their data.
-func (w *bucketWork) repaired(report cluster.JanitorReport) error {
+func (w *bucketWork) checkRepaired(report cluster.JanitorReport) error {
 	lost := &cluster.LostVBuckets{Bucket: w.name, FailedOver: settings.NamesOf(w.Members.FailedOver())}
 	report.Buckets = slices.Clone(report.Buckets) // the original is shared
 	for i := range report.Buckets {

@@ -197,7 +197,7 @@ func responseOf(r actors.Response) (id int, value any, err error) {
 func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished bool) {
 	switch e := effect.(type) {
 	case move.Began:
-		m.stepped(c, e.Step)
+		m.announceStep(c, e.Step)
 	case move.Ask:
 		m.ask(c, e)
 	case move.Commit:
@@ -224,8 +224,8 @@ func (m *runningMove) apply(c *actors.Context, effect move.Effect) (finished boo
 	return false
 }
 
-// stepped announces a step, or the end of the move if step is empty.
-func (m *runningMove) stepped(c *actors.Context, step cluster.Step) {
+// announceStep announces a step, or the end of the move if step is empty.
+func (m *runningMove) announceStep(c *actors.Context, step cluster.Step) {
 	now := c.Clock().Now()
 	event := cluster.MoveStepped{
 		Bucket: m.bucket, VB: m.plan.VB, From: m.plan.From, To: m.plan.To, Build: m.plan.Build,
@@ -284,7 +284,7 @@ func (m *runningMove) finish(c *actors.Context, e move.Finished) {
 		}
 		ended.leftovers = append(ended.leftovers, fmt.Sprintf("vb %d: %v", m.plan.VB, &cluster.NodeError{Node: left.Node, Err: cause}))
 	}
-	m.stepped(c, "")
+	m.announceStep(c, "")
 	if e.Failure == nil {
 		m.log.Debug("move_done", "leftovers", len(e.Leftovers))
 	}

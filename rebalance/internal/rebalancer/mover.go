@@ -80,7 +80,7 @@ func (m *Mover) Begin(c *actors.Context, paused bool) {
 	// Subscribe before the first move starts, so that no crash is missed.
 	m.unsubscribe = m.ReplicationEvents.Forward(c.Self(), func(e dcp.Event) any { return replicationEvent{e} })
 	m.Router.CountNothing() // a rebalance that was killed has not turned its counting off
-	m.carriedBefore = m.tracker.carried()
+	m.carriedBefore = m.tracker.transferredBytes()
 	m.log.Info("mover_started", "moves", m.planned)
 	m.measure(c)
 	m.applyThrottle(c)
@@ -93,7 +93,7 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 		return
 	}
 	if e, ok := msg.(replicationEvent); ok {
-		m.replicationChanged(c, e.event)
+		m.handleReplicationChanged(c, e.event)
 		return
 	}
 	m.measure(c)
@@ -115,11 +115,11 @@ func (m *Mover) Handle(c *actors.Context, msg any) {
 			}
 		}
 	case moveEnded:
-		effects = m.ended(c, msg)
+		effects = m.handleMoveEnd(c, msg)
 	case moveAbortRefused:
 		effects = m.machine.AbortRefused(msg.vb)
 	case actors.Exit:
-		effects = m.moveDied(c, msg)
+		effects = m.handleMoveDied(c, msg)
 	}
 	m.perform(c, effects)
 }
@@ -139,7 +139,7 @@ func (m *Mover) readCopies(c *actors.Context, nodes []string) {
 	}
 }
 
-// fail ends the moves for a reason that none of them reported. Moves that are being stopped go on.
+// fail ends the moves for a reason that none of them reported. Moves that are being stopped continue.
 func (m *Mover) fail(c *actors.Context, err error) {
 	m.measure(c)
 	m.perform(c, m.machine.Fail(err))
@@ -183,8 +183,8 @@ func (m *Mover) answerAbort(e move.AnswerAbort) {
 	}
 }
 
-// replicationChanged handles an event of any bucket's replication. A crash may end the moves, and the end of a stream is passed on to its move.
-func (m *Mover) replicationChanged(c *actors.Context, event dcp.Event) {
+// handleReplicationChanged handles an event of any bucket's replication. A crash may end the moves, and the end of a stream is passed on to its move.
+func (m *Mover) handleReplicationChanged(c *actors.Context, event dcp.Event) {
 	switch e := event.(type) {
 	case dcp.ReplicationCrashed:
 		if v := crashVerdict(m.machine, m.bucket, m.servers, e); v.action == abortMoves {
@@ -198,22 +198,22 @@ func (m *Mover) replicationChanged(c *actors.Context, event dcp.Event) {
 	}
 }
 
-// moveDied handles the exit of a move or a set. A move that ended properly has reported its end before.
-func (m *Mover) moveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
+// handleMoveDied handles the exit of a move or a set. A move that ended properly has reported its end before.
+func (m *Mover) handleMoveDied(c *actors.Context, exit actors.Exit) (effects []move.MoverEffect) {
 	for _, vb := range m.vbs[exit.PID] {
 		delete(m.moves, vb)
 		if plan, inFlight := m.machine.InFlight(vb); inFlight && !actors.IsNormal(exit.Reason) {
 			err := &cluster.MoveError{VB: vb, From: plan.From, To: plan.Destination(), Err: exit.Reason}
-			effects = append(effects, m.ended(c, moveEnded{vb: vb, err: err})...)
+			effects = append(effects, m.handleMoveEnd(c, moveEnded{vb: vb, err: err})...)
 		}
 	}
 	delete(m.vbs, exit.PID)
 	return effects
 }
 
-// ended handles the end of a move. MoveEnded is published before any consequence, such as the final report. The exception is a
+// handleMoveEnd handles the end of a move. MoveEnded is published before any consequence, such as the final report. The exception is a
 // failure that ends all moves: perform publishes that one, when they are over.
-func (m *Mover) ended(c *actors.Context, e moveEnded) []move.MoverEffect {
+func (m *Mover) handleMoveEnd(c *actors.Context, e moveEnded) []move.MoverEffect {
 	m.Leftovers = append(m.Leftovers, e.leftovers...)
 	aborted := errors.Is(e.err, cluster.ErrMoveAborted)
 	if e.err == nil || aborted || m.machine.Stopping() {
@@ -303,7 +303,7 @@ func (m *Mover) start(c *actors.Context, process actors.Process, plans ...move.P
 	return nil
 }
 
-// End ends the moves under way. The workers finish the commands that they have already received.
+// End ends the moves in progress. The workers finish the commands that they have already received.
 func (m *Mover) End(c *actors.Context) {
 	if m.Over {
 		return
@@ -322,7 +322,7 @@ func (m *Mover) End(c *actors.Context) {
 
 // measure passes the traffic so far to the machine, which needs it for the throttle.
 func (m *Mover) measure(c *actors.Context) {
-	m.machine.Carried(m.tracker.carried()-m.carriedBefore, c.Clock().Now())
+	m.machine.Carried(m.tracker.transferredBytes()-m.carriedBefore, c.Clock().Now())
 }
 
 // applyThrottle applies the cluster's throttle to moves that have not started.

@@ -116,12 +116,12 @@ type (
 	}
 )
 
-func (o AbortMove) String() string {
-	return fmt.Sprintf("abort of the move of vb %d of %q", o.VB, o.Bucket)
+func (m AbortMove) String() string {
+	return fmt.Sprintf("abort of the move of vb %d of %q", m.VB, m.Bucket)
 }
 
-func (o PauseMoves) String() string {
-	if o.Paused {
+func (m PauseMoves) String() string {
+	if m.Paused {
 		return "pause"
 	}
 	return "resume"

@@ -111,9 +111,9 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 			return bucketsListed{names, report, err}
 		})
 	case bucketsListed:
-		return r.listed(c, m)
+		return r.handleBucketList(c, m)
 	case bucketPrepared:
-		return r.prepared(c, m)
+		return r.handlePrepared(c, m)
 	case bucketFinished:
 		if m.err != nil {
 			return r.end(c, m.err)
@@ -123,17 +123,17 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	case discardEnded:
 		return r.end(c, m.err)
 	case cluster.NodeChanged:
-		return r.nodeChanged(c, m.After.Node, false)
+		return r.handleNodeChanged(c, m.After.Node, false)
 	case nodeDue:
-		return r.nodeChanged(c, m.node, true)
+		return r.handleNodeChanged(c, m.node, true)
 	case fullDue:
 		r.pollFull(c, m.node)
 	case fullPolled:
-		return r.fullPolled(c, m)
+		return r.handleFullNodePoll(c, m)
 	case explained:
 		return r.conclude(c, m.err)
 	case nodes.NodeReturned:
-		return r.apply(c, r.abort.nodeRestarted(m.Node))
+		return r.apply(c, r.abort.handleNodeRestarted(m.Node))
 	case Stop:
 		r.stop(c)
 	case ThrottleChanged, replicationEvent, throttleDue, copiesWanted, copiesRead, backfillDone, moveEnded, moveAbortRefused, actors.Exit:
@@ -148,8 +148,8 @@ func (r *rebalancer) handle(c *actors.Context, msg any) error {
 	return nil
 }
 
-// listed begins the first bucket, once the rebalance is recorded in the store.
-func (r *rebalancer) listed(c *actors.Context, m bucketsListed) error {
+// handleBucketList begins the first bucket, once the rebalance is recorded in the store.
+func (r *rebalancer) handleBucketList(c *actors.Context, m bucketsListed) error {
 	if m.err != nil {
 		return r.end(c, m.err)
 	}
@@ -160,7 +160,7 @@ func (r *rebalancer) listed(c *actors.Context, m bucketsListed) error {
 	r.machine.Listed(len(m.names), c.Clock().Now())
 	r.needed.Names = lists.Union(r.report.Nodes.Keep, r.report.Nodes.Eject)
 	for _, name := range r.needed.Names {
-		switch is, err := r.needed.Judge(name, false); is {
+		switch verdict, err := r.needed.Judge(name, false); verdict {
 		case nodes.Hopeless:
 			return r.end(c, err)
 		case nodes.MayReturn:
@@ -204,7 +204,7 @@ func (r *rebalancer) next(c *actors.Context) error {
 
 // prepare gets a bucket ready to be moved.
 func (r *rebalancer) prepare(c *actors.Context, name string) {
-	r.current = &bucketWork{Parts: r.Parts, order: r.order, name: name, run: r.report.ID, repairAll: r.abort.preparing()}
+	r.current = &bucketWork{Parts: r.Parts, order: r.order, name: name, run: r.report.ID, repairAll: r.abort.beginPreparation()}
 	work, report := r.current, r.report
 	var later []string
 	if r.discarded == nil {
@@ -238,11 +238,11 @@ func (r *rebalancer) apply(c *actors.Context, v verdict) error {
 	return nil
 }
 
-// nodeChanged checks whether the rebalance can go on with a node. overdue means that the node has had enough time to return.
-func (r *rebalancer) nodeChanged(c *actors.Context, name string, overdue bool) error {
+// handleNodeChanged checks whether the rebalance can continue with a node. overdue means that the node has had enough time to return.
+func (r *rebalancer) handleNodeChanged(c *actors.Context, name string, overdue bool) error {
 	r.watchIfFull(c, name)
-	is, why := r.needed.Judge(name, r.inMoves)
-	v := r.abort.nodeFailed(is, why, overdue)
+	verdict, why := r.needed.Judge(name, r.inMoves)
+	v := r.abort.handleNodeFailed(verdict, why, overdue)
 	if v.action == awaitNode {
 		c.SendAfter(r.needed.DownTimeout, nodeDue{name})
 	}
@@ -269,14 +269,14 @@ func (r *rebalancer) pollFull(c *actors.Context, name string) {
 	})
 }
 
-func (r *rebalancer) fullPolled(c *actors.Context, m fullPolled) error {
+func (r *rebalancer) handleFullNodePoll(c *actors.Context, m fullPolled) error {
 	full := r.full[m.node]
 	if full == nil || !r.inMoves || r.abort.stopping {
 		return nil
 	}
 	stuck := full.StuckFor(r.machine.ReceivedBy(m.node), m.copies, c.Clock().Now())
 	if r.needed.Full(m.node) && stuck >= r.needed.FullTimeout(m.node, full) {
-		return r.apply(c, r.abort.nodeFailed(nodes.Hopeless, nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil), true))
+		return r.apply(c, r.abort.handleNodeFailed(nodes.Hopeless, nodes.DownError(nodes.NodeStatus(r.Health.Node(m.node)), nil), true))
 	}
 	c.SendAfter(tickInterval, fullDue{m.node})
 	return nil
@@ -302,12 +302,12 @@ func (r *rebalancer) complete(c *actors.Context) error {
 	return nil
 }
 
-func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
+func (r *rebalancer) handlePrepared(c *actors.Context, m bucketPrepared) error {
 	if r.discarded == nil {
 		r.discarded = m.discarded
 	}
 	r.bucketReport().Discarded = append(r.bucketReport().Discarded, m.work.discarded...)
-	if v := r.abort.prepared(m.err); v.action != carryOn {
+	if v := r.abort.handlePrepared(m.err); v.action != carryOn {
 		return r.apply(c, v)
 	}
 	b := r.bucketReport()
@@ -330,13 +330,13 @@ func (r *rebalancer) prepared(c *actors.Context, m bucketPrepared) error {
 // checkMovesOver continues with the bucket if its moves have just ended.
 func (r *rebalancer) checkMovesOver(c *actors.Context) error {
 	if r.inMoves && r.mover.Over {
-		return r.moved(c, r.mover.Err)
+		return r.handleMovesDone(c, r.mover.Err)
 	}
 	return nil
 }
 
-// moved finishes the bucket, or ends the rebalance if the moves failed with err.
-func (r *rebalancer) moved(c *actors.Context, err error) error {
+// handleMovesDone finishes the bucket, or ends the rebalance if the moves failed with err.
+func (r *rebalancer) handleMovesDone(c *actors.Context, err error) error {
 	r.inMoves, r.abort.moving = false, false
 	defer r.mover.logEnd() // so that the report does not wait for the log
 	r.bucketReport().Leftovers = r.mover.Leftovers
@@ -352,7 +352,7 @@ func (r *rebalancer) moved(c *actors.Context, err error) error {
 	return nil
 }
 
-// end ends the rebalance. It does not wait for work under way, but may take a moment to find out which node is to blame.
+// end ends the rebalance. It does not wait for work in progress, but may take a moment to find out which node is to blame.
 func (r *rebalancer) end(c *actors.Context, err error) error {
 	if err == nil || r.abort.stopping {
 		return r.conclude(c, err)

@@ -37,7 +37,7 @@ const (
 )
 
 // Tracker is the part of a rebalancer that keeps and publishes the progress and the report. Moves never wait for it, and it queries nodes in
-// the background. If their answers don't arrive, the progress is out of date, but the rebalance goes on.
+// the background. If their answers don't arrive, the progress is out of date, but the rebalance continues.
 type Tracker struct {
 	*Parts
 	log    *slog.Logger
@@ -163,10 +163,10 @@ func (t *Tracker) tick(c *actors.Context, now time.Time) {
 }
 
 // countTraffic notes how much the moves have transferred.
-func (t *Tracker) countTraffic() { t.machine.Carry(t.carried() - t.carriedBefore) }
+func (t *Tracker) countTraffic() { t.machine.Carry(t.transferredBytes() - t.carriedBefore) }
 
-// carried returns a counter of the bytes that moves have transferred.
-func (t *Tracker) carried() uint64 { return t.Router.Carried() + t.fileBytes }
+// transferredBytes returns a counter of the bytes that moves have transferred.
+func (t *Tracker) transferredBytes() uint64 { return t.Router.Carried() + t.fileBytes }
 
 // announceStuck announces that the rebalance got stuck, or no longer is.
 func (t *Tracker) announceStuck(now time.Time) {
@@ -211,7 +211,7 @@ func (t *Tracker) progress(c *actors.Context, m move.Progress) {
 	t.state.ShowTotals(t.machine.Summary(now))
 }
 
-// endBucket completes the report on a bucket. cause is why the rebalance ends with this bucket, or nil if it goes on.
+// endBucket completes the report on a bucket. cause is why the rebalance ends with this bucket, or nil if it continues.
 func (t *Tracker) endBucket(c *actors.Context, cause error) {
 	if len(t.report.Buckets) == 0 {
 		return

@@ -60,7 +60,7 @@ func TestCommandsWaitForANewStart(t *testing.T) {
 	})
 }
 
-// A janitor run can be interrupted at any point, and the polls of the copies must go on.
+// A janitor run can be interrupted at any point, and the polls of the copies must continue.
 func TestCommandsDoNotWaitForACancelledStart(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
@@ -341,7 +341,7 @@ func TestLostEventsCountAsCrashes(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		require.NoError(t, w.Start(t.Context(), "orders", "n1"))
-		actortest.Elapse(2 * beatInterval)
+		actortest.Elapse(2 * heartbeatInterval)
 		n1.stop()
 		for range 5 {
 			n1.publish(dcp.ReplicationUp{Link: dcp.Replication{Bucket: "orders", Producer: "n2", Consumer: "n1"}})
@@ -350,7 +350,7 @@ func TestLostEventsCountAsCrashes(t *testing.T) {
 		n1.forgotten = 3
 		n1.listen()
 		n1.mu.Unlock()
-		actortest.Elapse(2 * beatInterval)
+		actortest.Elapse(2 * heartbeatInterval)
 		assert.Equal(t, []string{"n0→n1: events from the agent of n1 were lost"}, w.crashes(),
 			"for replications from before the first session, only the producers that sent something are known")
 		require.NoError(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err)
@@ -389,7 +389,7 @@ func TestAReplacedManagerIsRefused(t *testing.T) {
 		n1.mu.Lock()
 		n1.refuse = &wire.OldTerm{Got: wire.Term{Revision: 1}, Current: wire.Term{Revision: 2}}
 		n1.mu.Unlock()
-		actortest.Elapse(2 * beatInterval)
+		actortest.Elapse(2 * heartbeatInterval)
 		var old *wire.OldTerm
 		require.ErrorAs(t, (<-w.ask("orders", "n1", workercmd.Query{})).Err, &old)
 		last := w.peers[len(w.peers)-1]
@@ -523,18 +523,18 @@ func TestANodeThatReturnsGetsNewIDs(t *testing.T) {
 	})
 }
 
-// A beat that is held up on its way must not prolong the session: a failover counts on its end.
+// A heartbeat that is held up on its way must not prolong the session: a failover counts on its end.
 func TestASessionEndsByTheTimeThatItsManagerExpects(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1 := w.agents["n1"]
 		assert.Equal(t, time.Now().Add(lease+clockMargin), w.Release("n1"), "the manager before may have reached it until now")
 		require.NoError(t, w.Call(t.Context(), "n1", "status", "", nil, nil))
-		actortest.Elapse(10 * beatInterval)
+		actortest.Elapse(10 * heartbeatInterval)
 		assert.Less(t, time.Now(), n1.now().until)
 		n1.stop()
 		actortest.Elapse(lease)
 		assert.LessOrEqual(t, n1.now().until.Add(clockMargin), w.Release("n1"))
-		assert.Less(t, time.Until(w.Release("n1")), beatInterval+clockMargin, "vain attempts do not prolong it")
+		assert.Less(t, time.Until(w.Release("n1")), heartbeatInterval+clockMargin, "vain attempts do not prolong it")
 	})
 }
 
@@ -542,15 +542,15 @@ func TestASessionEndsByTheTimeThatItsManagerExpects(t *testing.T) {
 func TestASessionEndsWithTheManagersLeaseOnTheStore(t *testing.T) {
 	within(t, func(t *testing.T, w *world) {
 		n1, until := w.agents["n1"], atomic.Pointer[time.Time]{}
-		until.Store(new(time.Now().Add(3 * beatInterval)))
+		until.Store(new(time.Now().Add(3 * heartbeatInterval)))
 		w.Until = func() time.Time { return *until.Load() }
 		require.NoError(t, w.Call(t.Context(), "n1", "status", "", nil, nil))
-		actortest.Elapse(beatInterval)
+		actortest.Elapse(heartbeatInterval)
 		assert.Equal(t, *until.Load(), n1.now().until)
-		until.Store(new(until.Load().Add(beatInterval)))
-		actortest.Elapse(beatInterval)
+		until.Store(new(until.Load().Add(heartbeatInterval)))
+		actortest.Elapse(heartbeatInterval)
 		assert.Equal(t, *until.Load(), n1.now().until)
-		actortest.Elapse(10 * beatInterval)
+		actortest.Elapse(10 * heartbeatInterval)
 		assert.Equal(t, *until.Load(), n1.now().until)
 		assert.Equal(t, 1, n1.now().sessions)
 	})

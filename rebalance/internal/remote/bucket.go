@@ -36,7 +36,7 @@ func (p *peer) bucketOf(name string) *bucket {
 	return b
 }
 
-// reconcile makes the agent start or stop a bucket, according to its wanted field. After a stop, it returns what the node has confirmed.
+// reconcile makes the agent start or stop a bucket, according to its wanted field. After a stop, it returns the seqnos that the node has confirmed.
 func (p *peer) reconcile(ctx context.Context, name string) (workercmd.Confirmed, error) {
 	p.mu.Lock()
 	b := p.bucketOf(name)
@@ -45,7 +45,7 @@ func (p *peer) reconcile(ctx context.Context, name string) (workercmd.Confirmed,
 	case b.lock <- struct{}{}:
 		defer func() { <-b.lock }()
 	case <-ctx.Done():
-		return nil, interrupted(ctx, p.node, nil)
+		return nil, interruptionError(ctx, p.node, nil)
 	}
 	p.mu.Lock()
 	wanted, current := b.wanted, p.buckets[name] == b
@@ -96,8 +96,8 @@ func (p *peer) startBucket(ctx context.Context, name string, b *bucket) error {
 	return err
 }
 
-// wanted returns the buckets that the node serves, in no particular order.
-func (p *peer) wanted() (names []string) {
+// wantedBuckets returns the buckets that the node serves, in no particular order.
+func (p *peer) wantedBuckets() (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for name, b := range p.buckets {
@@ -181,104 +181,104 @@ type (
 	changed  struct{ id int }
 )
 
-func (b *workerProxy) Init(c *actors.Context) error {
-	b.pending = map[int]pendingCall{}
+func (p *workerProxy) Init(c *actors.Context) error {
+	p.pending = map[int]pendingCall{}
 	c.Continue(startDue{})
 	return nil
 }
 
-func (b *workerProxy) HandleCall(c *actors.Context, from actors.From, msg any) error {
+func (p *workerProxy) HandleCall(c *actors.Context, from actors.From, msg any) error {
 	var next workercmd.Command
 	if ahead, ok := msg.(workercmd.Ahead); ok {
 		msg, next = ahead.Command, ahead.Next
 	}
 	switch m := msg.(type) {
 	case workercmd.Change:
-		b.lastID++
-		b.pending[b.lastID] = pendingCall{from, next, b.snapshot().Instance}
-		b.queue.Add(b.lastID, m)
-		b.send(c)
+		p.lastID++
+		p.pending[p.lastID] = pendingCall{from, next, p.snapshot().Instance}
+		p.queue.Add(p.lastID, m)
+		p.send(c)
 	case workercmd.Command:
-		instance := b.snapshot().Instance
+		instance := p.snapshot().Instance
 		c.Go(func(ctx context.Context) any {
-			b.answer(ctx, m, pendingCall{from, next, instance})
+			p.answer(ctx, m, pendingCall{from, next, instance})
 			return nil
 		})
 	default:
-		return b.Base.HandleCall(c, from, msg)
+		return p.Base.HandleCall(c, from, msg)
 	}
 	return nil
 }
 
-func (b *workerProxy) HandleInfo(c *actors.Context, msg any) error {
+func (p *workerProxy) HandleInfo(c *actors.Context, msg any) error {
 	switch m := msg.(type) {
 	case changed:
-		b.queue.Ended(m.id)
-		b.send(c)
+		p.queue.Ended(m.id)
+		p.send(c)
 	case startDue:
-		if b.again = b.starting; b.starting {
+		if p.again = p.starting; p.starting {
 			return nil
 		}
-		b.starting = true
+		p.starting = true
 		c.Go(func(ctx context.Context) any {
-			if _, err := b.reconcile(ctx, b.bucket); err != nil && ctx.Err() == nil {
-				b.Log.Info("agent_bucket_not_started", "part", "agents", "node", b.node, "bucket", b.bucket, "err", err)
+			if _, err := p.reconcile(ctx, p.bucket); err != nil && ctx.Err() == nil {
+				p.Log.Info("agent_bucket_not_started", "part", "agents", "node", p.node, "bucket", p.bucket, "err", err)
 			}
 			return started{}
 		})
 	case started:
-		if b.starting = false; b.again {
+		if p.starting = false; p.again {
 			c.Continue(startDue{})
 		}
 	default:
-		return b.Base.HandleInfo(c, msg)
+		return p.Base.HandleInfo(c, msg)
 	}
 	return nil
 }
 
 // send sends the changes that don't have to wait for others.
-func (b *workerProxy) send(c *actors.Context) {
-	for _, next := range b.queue.Next() {
-		asked := b.pending[next.ID]
-		delete(b.pending, next.ID)
+func (p *workerProxy) send(c *actors.Context) {
+	for _, next := range p.queue.Next() {
+		asked := p.pending[next.ID]
+		delete(p.pending, next.ID)
 		c.Go(func(ctx context.Context) any {
-			b.answer(ctx, next.Change, asked)
+			p.answer(ctx, next.Change, asked)
 			return changed{next.ID}
 		})
 	}
 }
 
-func (b *workerProxy) answer(ctx context.Context, command workercmd.Command, asked pendingCall) {
+func (p *workerProxy) answer(ctx context.Context, command workercmd.Command, asked pendingCall) {
 	stack.Grow()
-	value, err := b.command(ctx, command, asked)
-	asked.from.Reply(workercmd.Answer{Value: value, Err: b.public(err)})
+	value, err := p.command(ctx, command, asked)
+	asked.from.Reply(workercmd.Answer{Value: value, Err: p.publicError(err)})
 }
 
 // takePipelined reuses the ID and answer if the command was already sent ahead. Any other command that was sent ahead for the vbucket is forgotten.
-func (b *workerProxy) takePipelined(command workercmd.Command, r *request) {
+func (p *workerProxy) takePipelined(command workercmd.Command, r *request) {
 	scope, vb := workercmd.ScopeOf(command)
 	if scope == workercmd.WholeBucket {
-		b.pipelined.Clear()
+		p.pipelined.Clear()
 	}
 	if scope != workercmd.OneVBucket {
 		return
 	}
-	found, _ := b.pipelined.LoadAndDelete(vb)
-	if is, ok := found.(pipelinedCommand); ok && reflect.DeepEqual(is.command, command) && is.instance == r.instance {
-		r.id, r.earlyAnswer = is.id, is.answer
+	found, _ := p.pipelined.LoadAndDelete(vb)
+	if pipelinedCommand, ok := found.(pipelinedCommand); ok && reflect.DeepEqual(pipelinedCommand.command, command) && pipelinedCommand.instance == r.instance {
+		r.id, r.earlyAnswer = pipelinedCommand.id, pipelinedCommand.answer
 	}
 }
 
 // timeoutMargin is added to the agent's own timeout for a read. The caller waits even longer, so that it gets the specific error.
 const timeoutMargin = time.Second
 
-func (b *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {
+func (p *workerProxy) command(ctx context.Context, command workercmd.Command, asked pendingCall) (any, error) {
 	name, args, err := wire.EncodeCommand(command)
 	if err != nil {
 		return nil, err
 	}
-	limit := b.Limit(command)
-	r := &request{name: name, bucket: b.bucket, args: args, instance: asked.instance, awaitTimeout: limit, needsBucket: true}
+	limit := p.Limit(command)
+	r := &request{name: name, bucket: p.bucket, args: args, instance: asked.instance, awaitTimeout: limit, needsBucket: true}
 	if _, changes := command.(workercmd.Change); changes {
 		r.startWithin = limit
 	} else if limit > 0 {
@@ -286,7 +286,7 @@ func (b *workerProxy) command(ctx context.Context, command workercmd.Command, as
 		ctx, cancel = context.WithTimeout(ctx, limit+timeoutMargin)
 		defer cancel()
 	}
-	b.takePipelined(command, r)
+	p.takePipelined(command, r)
 	if asked.next != nil {
 		name, args, err := wire.EncodeCommand(asked.next)
 		if err != nil {
@@ -298,39 +298,39 @@ func (b *workerProxy) command(ctx context.Context, command workercmd.Command, as
 	r.short = scope == workercmd.OneVBucket
 	regular := command == workercmd.Command(workercmd.Query{})
 	if regular {
-		if r.known = b.copies.Load(); r.known == nil {
+		if r.known = p.copies.Load(); r.known == nil {
 			r.known = &knownAnswer{}
 		}
-		r.steady = b.steady.Swap(false)
+		r.steady = p.steady.Swap(false)
 	}
-	value, err := b.do(ctx, r)
+	value, err := p.do(ctx, r)
 	if err != nil {
 		return nil, err
 	}
 	if regular {
-		return b.decodeCopies(r.known)
+		return p.decodeCopies(r.known)
 	}
 	if scope != workercmd.Unordered && asked.next != nil {
-		b.pipelined.Store(vb, pipelinedCommand{asked.next, wire.NextID(r.id), r.instance, r.earlyAnswer})
+		p.pipelined.Store(vb, pipelinedCommand{asked.next, wire.NextID(r.id), r.instance, r.earlyAnswer})
 	}
 	return wire.DecodeValue(command, value)
 }
 
 // decodeCopies decodes the answer to a query only once, because an idle bucket gives the same answer every time.
-func (b *workerProxy) decodeCopies(answer *knownAnswer) (_ any, err error) {
-	b.steady.Store(answer.decoded != nil)
+func (p *workerProxy) decodeCopies(answer *knownAnswer) (_ any, err error) {
+	p.steady.Store(answer.decoded != nil)
 	if answer.decoded == nil {
 		if answer.decoded, err = wire.DecodeValue(workercmd.Query{}, answer.value); err != nil {
 			return nil, err
 		}
-		b.copies.Store(answer)
+		p.copies.Store(answer)
 	}
 	return answer.decoded, nil
 }
 
 // startAll starts all buckets again, because the agent may have restarted.
 func (p *peer) startAll() {
-	for _, name := range p.wanted() {
+	for _, name := range p.wantedBuckets() {
 		p.System.Whereis(processName(name, p.node)).Send(startDue{})
 	}
 }

@@ -18,8 +18,8 @@ import (
 var ErrOldAgent = errors.New("the agent runs an older release and must be upgraded first")
 
 // callOptional sends a request that agents of earlier releases don't know. It does not wait for a connection.
-func (f *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
-	p := f.peer(node)
+func (ag *Agents) callOptional(ctx context.Context, node, request string, args, answer any) error {
+	p := ag.peer(node)
 	if p == nil {
 		return ErrNoAgent
 	}
@@ -29,12 +29,12 @@ func (f *Agents) callOptional(ctx context.Context, node, request string, args, a
 	case !slices.Contains(s.Features, request):
 		return ErrOldAgent
 	}
-	return p.public(p.call(ctx, request, "", args, answer))
+	return p.publicError(p.call(ctx, request, "", args, answer))
 }
 
 // Lacks reports whether a node's agent is connected, and is of a release without a feature.
-func (f *Agents) Lacks(node, feature string) bool {
-	p := f.peer(node)
+func (ag *Agents) Lacks(node, feature string) bool {
+	p := ag.peer(node)
 	if p == nil {
 		return false
 	}
@@ -43,9 +43,9 @@ func (f *Agents) Lacks(node, feature string) bool {
 }
 
 // Probe has the agent of witness connect to the engine of another node, and reports whether that engine is gone.
-func (f *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
+func (ag *Agents) Probe(ctx context.Context, witness, node string) (gone bool, err error) {
 	var answer wire.Probed
-	err = f.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
+	err = ag.callOptional(ctx, witness, wire.ProbeRequest, wire.Probe{Node: node}, &answer)
 	return answer.Gone, err
 }
 
@@ -53,9 +53,9 @@ func (f *Agents) Probe(ctx context.Context, witness, node string) (gone bool, er
 var ErrUsersUnmanaged = errors.New("its agent does not manage the engine's users: the agent's configuration has no daemon section")
 
 // SetUsers sends accounts to a node's engine, and waits until they are in effect.
-func (f *Agents) SetUsers(ctx context.Context, node string, users wire.Users) error {
+func (ag *Agents) SetUsers(ctx context.Context, node string, users wire.Users) error {
 	var answer wire.UsersSet
-	err := f.callOptional(ctx, node, wire.UsersRequest, users, &answer)
+	err := ag.callOptional(ctx, node, wire.UsersRequest, users, &answer)
 	if answer.Unmanaged {
 		return ErrUsersUnmanaged
 	}
@@ -63,8 +63,8 @@ func (f *Agents) SetUsers(ctx context.Context, node string, users wire.Users) er
 }
 
 // EngineLog returns the end of the log of a node's engine. It is not an error if the node's agent can't provide one.
-func (f *Agents) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
-	err = f.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
+func (ag *Agents) EngineLog(ctx context.Context, node string, size int) (tail wire.LogTail, err error) {
+	err = ag.callOptional(ctx, node, wire.LogRequest, wire.Log{Bytes: size}, &tail)
 	if errors.Is(err, ErrNoAgent) || errors.Is(err, ErrOldAgent) {
 		return wire.LogTail{Absent: err.Error()}, nil
 	}
@@ -72,8 +72,8 @@ func (f *Agents) EngineLog(ctx context.Context, node string, size int) (tail wir
 }
 
 // Save has the agent of a node write the changes of diverged copies to files on its machine.
-func (f *Agents) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
-	err = f.callOptional(ctx, node, wire.SaveRequest, what, &saved)
+func (ag *Agents) Save(ctx context.Context, node string, what workercmd.Save) (saved workercmd.Saved, err error) {
+	err = ag.callOptional(ctx, node, wire.SaveRequest, what, &saved)
 	return saved, err
 }
 
@@ -86,12 +86,12 @@ var (
 )
 
 // Trees asks all agents for their supervision trees, sorted by node. If an agent does not answer, its tree only has an ID and Err.
-func (f *Agents) Trees(ctx context.Context) []supervisor.Node {
+func (ag *Agents) Trees(ctx context.Context) []supervisor.Node {
 	ctx, cancel := context.WithTimeout(ctx, treeLimit)
 	defer cancel()
-	return forEach(f, func(p *peer) (tree supervisor.Node) {
+	return forEach(ag, func(p *peer) (tree supervisor.Node) {
 		var branches []wire.Branch
-		err := f.callOptional(ctx, p.node, wire.TreeRequest, nil, &branches)
+		err := ag.callOptional(ctx, p.node, wire.TreeRequest, nil, &branches)
 		if errors.Is(err, ErrOldAgent) {
 			err = errNoTree
 		}
@@ -106,8 +106,8 @@ func (f *Agents) Trees(ctx context.Context) []supervisor.Node {
 }
 
 // forEach calls ask for all agents in parallel, and returns the results in the order of the nodes' names.
-func forEach[T any](f *Agents, ask func(*peer) T) []T {
-	peers := f.all()
+func forEach[T any](ag *Agents, ask func(*peer) T) []T {
+	peers := ag.all()
 	slices.SortFunc(peers, func(a, b *peer) int { return cmp.Compare(a.node, b.node) })
 	results := make([]T, len(peers))
 	var all sync.WaitGroup
@@ -119,8 +119,8 @@ func forEach[T any](f *Agents, ask func(*peer) T) []T {
 }
 
 // Records asks all agents about their replications. If one does not answer, its records have the error.
-func (f *Agents) Records(ctx context.Context, flights bool) []bucketworker.Record {
-	records := slices.Concat(forEach(f, func(p *peer) []bucketworker.Record { return p.records(ctx, flights) })...)
+func (ag *Agents) Records(ctx context.Context, flights bool) []bucketworker.Record {
+	records := slices.Concat(forEach(ag, func(p *peer) []bucketworker.Record { return p.records(ctx, flights) })...)
 	slices.SortStableFunc(records, func(a, b bucketworker.Record) int { return cmp.Compare(a.Bucket, b.Bucket) })
 	return records
 }
@@ -131,14 +131,14 @@ func (p *peer) records(ctx context.Context, withFlights bool) (records []bucketw
 	defer cancel()
 	var answer []wire.Record
 	if err := p.call(ctx, wire.RecordsRequest, "", wire.Records{Brief: !withFlights}, &answer); err != nil {
-		for _, bucket := range p.wanted() {
-			records = append(records, bucketworker.Record{Bucket: bucket, Node: p.node, Err: p.public(err)})
+		for _, bucket := range p.wantedBuckets() {
+			records = append(records, bucketworker.Record{Bucket: bucket, Node: p.node, Err: p.publicError(err)})
 		}
 		return records
 	}
 	for _, r := range answer {
 		status, flights, err := r.Decode(p.Errors)
-		records = append(records, bucketworker.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.public(err)})
+		records = append(records, bucketworker.Record{Bucket: r.Bucket, Node: p.node, Status: status, Flights: flights, Err: p.publicError(err)})
 	}
 	return records
 }

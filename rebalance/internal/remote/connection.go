@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// lease is how long a session lasts without a beat (heartbeat), at most. The agent ends it by its own clock.
+	// lease is how long a session lasts without a heartbeat (heartbeat), at most. The agent ends it by its own clock.
 	lease = 5 * time.Second
-	// beatInterval is the time between two beats.
-	beatInterval = time.Second
-	// beatTimeout is the timeout of a beat, helloTimeout of a hello, which may have to wait for a disk.
-	beatTimeout, helloTimeout = 2 * time.Second, 5 * time.Second
+	// heartbeatInterval is the time between two beats.
+	heartbeatInterval = time.Second
+	// heartbeatTimeout is the timeout of a heartbeat, helloTimeout of a hello, which may have to wait for a disk.
+	heartbeatTimeout, helloTimeout = 2 * time.Second, 5 * time.Second
 	// refusedInterval is the time between two attempts after the agent has refused this manager.
 	refusedInterval = 2 * time.Second
 )
@@ -57,7 +57,7 @@ func (p *peer) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if refused(err) {
+		if isPermanentRefusal(err) {
 			p.setState(Refused, err)
 			sleep(ctx, refusedInterval, p.recheck)
 			continue
@@ -95,11 +95,11 @@ func (p *peer) hello(ctx context.Context) (*session, error) {
 	if !p.extendLease(time.Now().Add(lease)) {
 		return nil, errReleased
 	}
-	if err := p.callControl(ctx, s, beatTimeout, wire.DirectoryRequest, p.Directory(), nil); err != nil {
+	if err := p.callControl(ctx, s, heartbeatTimeout, wire.DirectoryRequest, p.Directory(), nil); err != nil {
 		return nil, err
 	}
 	if was := p.snapshot().Instance; was != "" && was != s.Instance {
-		p.events.crashed(&wire.AgentRestarted{Node: p.node, Was: was, Is: s.Instance})
+		p.events.reportCrashes(&wire.AgentRestarted{Node: p.node, Was: was, Is: s.Instance})
 	}
 	p.events.begin(&s.Welcome)
 	p.updates.resendAll()
@@ -124,8 +124,8 @@ func (p *peer) keepAlive(ctx context.Context, s *session) {
 
 	pause := minBackoff
 	var until time.Time
-	for answered := true; !s.ended() && ctx.Err() == nil; {
-		if answered { // otherwise a delayed beat may still arrive, so the lease that it has asked for must not change
+	for answered := true; !s.hasEnded() && ctx.Err() == nil; {
+		if answered { // otherwise a delayed heartbeat may still arrive, so the lease that it has asked for must not change
 			until = time.Now().Add(p.maxLease())
 			if !p.extendLease(until) {
 				return
@@ -134,26 +134,26 @@ func (p *peer) keepAlive(ctx context.Context, s *session) {
 		if time.Until(until) <= 0 {
 			return
 		}
-		err := p.beat(ctx, s, time.Until(until))
+		err := p.heartbeat(ctx, s, time.Until(until))
 		switch answered = err == nil; {
 		case answered:
 			pause = minBackoff
 			p.setState(Connected, nil)
-			p.awaitNextBeat(ctx, s, beatInterval)
-		case sessionEnded(err), refused(err):
+			p.awaitNextHeartbeat(ctx, s, heartbeatInterval)
+		case sessionEnded(err), isPermanentRefusal(err):
 			return
 		case ctx.Err() == nil:
 			p.setState(Connecting, err)
-			p.awaitNextBeat(ctx, s, pause)
+			p.awaitNextHeartbeat(ctx, s, pause)
 			pause = min(2*pause, maxBackoff)
 		}
 	}
 }
 
-// beat renews the session for d from now.
-func (p *peer) beat(ctx context.Context, s *session, d time.Duration) error {
+// heartbeat renews the session for d from now.
+func (p *peer) heartbeat(ctx context.Context, s *session, d time.Duration) error {
 	var r wire.Report
-	err := p.callControl(ctx, s, beatTimeout, wire.BeatRequest, wire.Beat{LeaseMS: d.Milliseconds(), UntilMS: s.clock.after(d)}, &r)
+	err := p.callControl(ctx, s, heartbeatTimeout, wire.BeatRequest, wire.Beat{LeaseMS: d.Milliseconds(), UntilMS: s.clock.after(d)}, &r)
 	if err == nil {
 		s.clock.read(r.ClockMS)
 		p.recordReport(s.Instance, r)
@@ -212,8 +212,8 @@ func (c *agentClock) after(d time.Duration) int64 {
 	return c.ms + (time.Since(c.at) + d).Milliseconds()
 }
 
-// awaitNextBeat waits until the next beat is due: after d, or earlier if a request has failed.
-func (p *peer) awaitNextBeat(ctx context.Context, s *session, d time.Duration) {
+// awaitNextHeartbeat waits until the next heartbeat is due: after d, or earlier if a request has failed.
+func (p *peer) awaitNextHeartbeat(ctx context.Context, s *session, d time.Duration) {
 	select {
 	case <-time.After(d):
 	case <-s.life.Done():
@@ -304,7 +304,7 @@ func (r *report) count(instance string, carried uint64) {
 	}
 }
 
-func (p *peer) carried() uint64 {
+func (p *peer) transferredBytes() uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.report.traffic

@@ -25,8 +25,8 @@ type (
 )
 
 // connect makes the directory update the connections.
-func (f *Agents) connect() {
-	f.System.Whereis(supervisorName + "/" + directoryName).Send(peersChanged{})
+func (ag *Agents) connect() {
+	ag.System.Whereis(supervisorName + "/" + directoryName).Send(peersChanged{})
 }
 
 func (d *directory) Init(c *actors.Context) error {
@@ -58,12 +58,12 @@ func (d *directory) HandleInfo(c *actors.Context, msg any) error {
 func connectionName(node string) string { return "agent of " + node }
 
 // follow starts and ends connections, and returns the agents that have one by now.
-func (f *Agents) follow(ctx context.Context, before map[string]*peer) map[string]*peer {
+func (ag *Agents) follow(ctx context.Context, before map[string]*peer) map[string]*peer {
 	now := map[string]*peer{}
-	for _, p := range f.all() {
-		addr, ok := f.Options.Peer(p.node)
+	for _, p := range ag.all() {
+		addr, ok := ag.Options.Peer(p.node)
 		if !ok {
-			f.forget(ctx, p)
+			ag.forget(ctx, p)
 			continue
 		}
 		now[p.node] = p
@@ -71,29 +71,29 @@ func (f *Agents) follow(ctx context.Context, before map[string]*peer) map[string
 			p.redial(addr)
 			continue
 		}
-		_, err := supervisor.StartChild(ctx, f.System.Whereis(supervisorName), supervisor.Worker(connectionName(p.node),
+		_, err := supervisor.StartChild(ctx, ag.System.Whereis(supervisorName), supervisor.Worker(connectionName(p.node),
 			func() actors.Process { return &connection{peer: p} }, actors.WithKind("connection")))
 		var running *supervisor.AlreadyStartedError
 		if err != nil && !errors.As(err, &running) {
 			delete(now, p.node)
-			f.Log.Warn("agent_not_followed", "part", "agents", "node", p.node, "err", err)
+			ag.Log.Warn("agent_not_followed", "part", "agents", "node", p.node, "err", err)
 		}
 	}
 	return now
 }
 
 // forget ends all processes and requests for a node's agent. The agent itself keeps running.
-func (f *Agents) forget(ctx context.Context, p *peer) {
-	if f.endChild(ctx, connectionName(p.node)) != nil {
+func (ag *Agents) forget(ctx context.Context, p *peer) {
+	if ag.endChild(ctx, connectionName(p.node)) != nil {
 		return // the client is shutting down
 	}
 	p.detach()
-	for _, bucket := range p.wanted() {
-		if f.endChild(ctx, processName(bucket, p.node)) != nil {
+	for _, bucket := range p.wantedBuckets() {
+		if ag.endChild(ctx, processName(bucket, p.node)) != nil {
 			return
 		}
 	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	delete(f.peers, p.node)
+	ag.mu.Lock()
+	defer ag.mu.Unlock()
+	delete(ag.peers, p.node)
 }

@@ -34,13 +34,13 @@ func (e *LostEventsError) Error() string {
 	return fmt.Sprintf("events from the agent of %s were lost", e.Node)
 }
 
-// refused reports whether an agent will keep refusing this manager until something is reconfigured.
-func refused(err error) bool {
-	return is[*wire.WrongCluster](err) || is[*wire.WrongNode](err) || is[*wire.OldTerm](err) || is[*wire.TermTaken](err) ||
-		is[*wire.NoCommonProtocol](err) || is[*transport.IdentityError](err) || is[*transport.PlainError](err) || errors.Is(err, ErrNoAgent)
+// isPermanentRefusal reports whether an agent will keep refusing this manager until something is reconfigured.
+func isPermanentRefusal(err error) bool {
+	return hasErrorType[*wire.WrongCluster](err) || hasErrorType[*wire.WrongNode](err) || hasErrorType[*wire.OldTerm](err) || hasErrorType[*wire.TermTaken](err) ||
+		hasErrorType[*wire.NoCommonProtocol](err) || hasErrorType[*transport.IdentityError](err) || hasErrorType[*transport.PlainError](err) || errors.Is(err, ErrNoAgent)
 }
 
-func is[E error](err error) bool { return errors.As(err, new(E)) }
+func hasErrorType[E error](err error) bool { return errors.As(err, new(E)) }
 
 // sessionEnded reports whether an answer says that the session has ended. The request can be repeated in a new one.
 func sessionEnded(err error) bool {
@@ -51,8 +51,8 @@ func sessionEnded(err error) bool {
 	return false
 }
 
-// interrupted returns the error for a call whose context has ended. It prefers an unreachable agent to a mere timeout as the cause.
-func interrupted(ctx context.Context, node string, why error) error {
+// interruptionError returns the error for a call whose context has ended. It prefers an unreachable agent to a mere timeout as the cause.
+func interruptionError(ctx context.Context, node string, why error) error {
 	cause := context.Cause(ctx)
 	if why != nil && errors.Is(cause, context.DeadlineExceeded) {
 		return &UnreachableError{node, why}

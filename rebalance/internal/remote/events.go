@@ -38,51 +38,51 @@ type heldAnswer struct {
 }
 
 // begin is called for each new session. It skips an agent's events from before the first session.
-func (n *eventStream) begin(w *wire.Welcome) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.instance == w.Instance {
+func (es *eventStream) begin(w *wire.Welcome) {
+	es.mu.Lock()
+	defer es.mu.Unlock()
+	if es.instance == w.Instance {
 		return
 	}
-	n.instance, n.last, n.up = w.Instance, w.Event, map[dcp.Replication]uint64{}
-	for _, held := range n.waiting {
+	es.instance, es.last, es.up = w.Instance, w.Event, map[dcp.Replication]uint64{}
+	for _, held := range es.waiting {
 		close(held.ready)
 	}
-	n.waiting = nil
+	es.waiting = nil
 }
 
 // awaitEvent waits until the event with this number has been delivered, or the agent has restarted.
-func (n *eventStream) awaitEvent(ctx context.Context, instance string, number uint64) error {
-	n.mu.Lock()
-	if instance != n.instance || number <= n.last {
-		n.mu.Unlock()
+func (es *eventStream) awaitEvent(ctx context.Context, instance string, number uint64) error {
+	es.mu.Lock()
+	if instance != es.instance || number <= es.last {
+		es.mu.Unlock()
 		return nil
 	}
 	held := heldAnswer{number, make(chan struct{})}
-	n.waiting = append(n.waiting, held)
-	n.mu.Unlock()
+	es.waiting = append(es.waiting, held)
+	es.mu.Unlock()
 
 	var err error
 	select {
 	case <-held.ready:
 		return nil
 	case <-ctx.Done():
-		err = interrupted(ctx, n.peer.node, nil)
+		err = interruptionError(ctx, es.peer.node, nil)
 	case <-time.After(retryTimeout):
-		err = &UnreachableError{n.peer.node, &LostEventsError{n.peer.node}}
+		err = &UnreachableError{es.peer.node, &LostEventsError{es.peer.node}}
 	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.waiting = slices.DeleteFunc(n.waiting, func(h heldAnswer) bool { return h.ready == held.ready })
+	es.mu.Lock()
+	defer es.mu.Unlock()
+	es.waiting = slices.DeleteFunc(es.waiting, func(h heldAnswer) bool { return h.ready == held.ready })
 	return err
 }
 
-// delivered releases the answers that were waiting for an event.
-func (n *eventStream) delivered(number uint64) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.last = number
-	n.waiting = slices.DeleteFunc(n.waiting, func(h heldAnswer) bool {
+// markDelivered releases the answers that were waiting for an event.
+func (es *eventStream) markDelivered(number uint64) {
+	es.mu.Lock()
+	defer es.mu.Unlock()
+	es.last = number
+	es.waiting = slices.DeleteFunc(es.waiting, func(h heldAnswer) bool {
 		if h.number <= number {
 			close(h.ready)
 		}
@@ -90,33 +90,33 @@ func (n *eventStream) delivered(number uint64) {
 	})
 }
 
-func (n *eventStream) position() uint64 {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.last
+func (es *eventStream) position() uint64 {
+	es.mu.Lock()
+	defer es.mu.Unlock()
+	return es.last
 }
 
 // follow delivers the events of a session.
-func (n *eventStream) follow(ctx context.Context, s *session) {
+func (es *eventStream) follow(ctx context.Context, s *session) {
 	for pause := minBackoff; ctx.Err() == nil; pause = min(2*pause, maxBackoff) {
-		before := n.position()
-		err := n.read(ctx, s)
+		before := es.position()
+		err := es.read(ctx, s)
 		var gap *wire.Gap
 		switch {
 		case ctx.Err() != nil:
 			return
 		case errors.As(err, &gap):
-			n.crashed(&LostEventsError{n.peer.node})
-			n.delivered(max(gap.First, 1) - 1)
-			if n.position() != before {
+			es.reportCrashes(&LostEventsError{es.peer.node})
+			es.markDelivered(max(gap.First, 1) - 1)
+			if es.position() != before {
 				continue
 			}
-		case sessionEnded(err), refused(err):
+		case sessionEnded(err), isPermanentRefusal(err):
 			s.end()
 			return
 		}
-		n.peer.checkNow()
-		if n.position() != before {
+		es.peer.checkNow()
+		if es.position() != before {
 			pause = minBackoff
 		}
 		sleep(ctx, pause, nil)
@@ -133,8 +133,8 @@ type eventLine struct {
 const maxLine = 1 << 20
 
 // read reads events until their stream ends.
-func (n *eventStream) read(ctx context.Context, s *session) error {
-	first, err := json.Marshal(outgoing{Request: n.peer.withSender(s, wire.Request{}), Args: wire.Events{After: n.position()}})
+func (es *eventStream) read(ctx context.Context, s *session) error {
+	first, err := json.Marshal(outgoing{Request: es.peer.withSender(s, wire.Request{}), Args: wire.Events{After: es.position()}})
 	if err != nil {
 		return err
 	}
@@ -144,7 +144,7 @@ func (n *eventStream) read(ctx context.Context, s *session) error {
 	if slices.Contains(s.Features, wire.ExchangeRequest) {
 		name, out = wire.ExchangeRequest, orders
 	}
-	body, err := n.peer.open(ctx, n.peer.control, name, out)
+	body, err := es.peer.open(ctx, es.peer.control, name, out)
 	if err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func (n *eventStream) read(ctx context.Context, s *session) error {
 	lines := bufio.NewScanner(body)
 	lines.Buffer(nil, maxLine)
 	lines.Split(wholeLines)
-	unreadable := func() error { return &wire.Gap{First: n.position() + 2} }
+	unreadable := func() error { return &wire.Gap{First: es.position() + 2} }
 	for lines.Scan() {
 		if len(bytes.TrimSpace(lines.Bytes())) == 0 || orders.routeAnswer(lines.Bytes()) {
 			continue // a keepalive or an answer
@@ -166,16 +166,16 @@ func (n *eventStream) read(ctx context.Context, s *session) error {
 			return unreadable()
 		}
 		if next.Error != nil {
-			return n.peer.Errors.Decode(next.Error)
+			return es.peer.Errors.Decode(next.Error)
 		}
-		switch last := n.position(); {
+		switch last := es.position(); {
 		case next.Number <= last:
 			continue // it was delivered before the connection broke
 		case next.Number > last+1:
-			n.crashed(&LostEventsError{n.peer.node})
+			es.reportCrashes(&LostEventsError{es.peer.node})
 		}
-		n.deliver(next.Decode(n.peer.Errors))
-		n.delivered(next.Number)
+		es.deliver(next.Decode(es.peer.Errors))
+		es.markDelivered(next.Number)
 	}
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
@@ -195,63 +195,63 @@ func wholeLines(data []byte, _ bool) (advance int, line []byte, err error) {
 }
 
 // deliver publishes an event.
-func (n *eventStream) deliver(event any) {
+func (es *eventStream) deliver(event any) {
 	switch e := event.(type) {
 	case dcp.Event:
-		n.publish(n.track(e), e)
+		es.publish(es.track(e), e)
 	case supervisor.Event:
-		n.peer.SupervisorEvents.Publish(e)
+		es.peer.SupervisorEvents.Publish(e)
 	case wire.StateSet:
-		n.peer.StateSet(e.Bucket, e.Node, e.CopyState)
+		es.peer.StateSet(e.Bucket, e.Node, e.CopyState)
 	}
 }
 
 // publish passes on an event of a replication. instance is the agent process that it comes from, or "" if the manager has inferred it.
-func (n *eventStream) publish(instance string, e dcp.Event) {
-	if n.peer.Announce != nil {
-		n.peer.Announce(instance, e)
+func (es *eventStream) publish(instance string, e dcp.Event) {
+	if es.peer.Announce != nil {
+		es.peer.Announce(instance, e)
 	}
-	n.peer.Events.Publish(e)
+	es.peer.Events.Publish(e)
 }
 
 // track records which replications are connected, and returns the current agent process.
-func (n *eventStream) track(event dcp.Event) (instance string) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
+func (es *eventStream) track(event dcp.Event) (instance string) {
+	es.mu.Lock()
+	defer es.mu.Unlock()
 	switch e := event.(type) {
 	case dcp.ConsumerStarted:
-		n.up[e.Link] = e.Incarnation
+		es.up[e.Link] = e.Incarnation
 	case dcp.ReplicationUp:
-		n.up[e.Link] = e.Incarnation
+		es.up[e.Link] = e.Incarnation
 	case dcp.ReplicationCrashed:
-		delete(n.up, e.Link)
+		delete(es.up, e.Link)
 	case dcp.ReplicationGaveUp:
-		delete(n.up, e.Link)
+		delete(es.up, e.Link)
 	}
-	return n.instance
+	return es.instance
 }
 
-// crashed reports all replications into the node as crashed, because the agent has restarted or its events were lost. A rebalance that
+// reportCrashes reports all replications into the node as crashed, because the agent has restarted or its events were lost. A rebalance that
 // fails needlessly is better than one that hangs.
-func (n *eventStream) crashed(reason error) {
-	reason = n.peer.public(reason)
-	n.mu.Lock()
-	up := n.up
-	n.up = map[dcp.Replication]uint64{}
-	n.mu.Unlock()
+func (es *eventStream) reportCrashes(reason error) {
+	reason = es.peer.publicError(reason)
+	es.mu.Lock()
+	up := es.up
+	es.up = map[dcp.Replication]uint64{}
+	es.mu.Unlock()
 	known := map[string]bool{}
 	for link := range up {
 		known[link.Bucket] = true
 	}
 	// There were no events for replications from before the first session, but the agent reports which producers have sent something.
-	for _, bucket := range n.peer.wanted() {
+	for _, bucket := range es.peer.wantedBuckets() {
 		if !known[bucket] {
-			n.peer.heardFrom(func(producer string, _ time.Time) {
-				up[dcp.Replication{Bucket: bucket, Producer: producer, Consumer: n.peer.node}] = 0
+			es.peer.heardFrom(func(producer string, _ time.Time) {
+				up[dcp.Replication{Bucket: bucket, Producer: producer, Consumer: es.peer.node}] = 0
 			})
 		}
 	}
 	for link, incarnation := range up {
-		n.publish("", dcp.ReplicationCrashed{Link: link, Incarnation: incarnation, Reason: reason, At: time.Now()})
+		es.publish("", dcp.ReplicationCrashed{Link: link, Incarnation: incarnation, Reason: reason, At: time.Now()})
 	}
 }

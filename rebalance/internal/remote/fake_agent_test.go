@@ -125,7 +125,7 @@ func (a *fakeAgent) publish(event any) {
 	a.more = make(chan struct{})
 }
 
-// log returns the requests since the last call, without beats and updates.
+// log returns the requests since the last call, without heartbeats and updates.
 func (a *fakeAgent) log() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -38,7 +38,7 @@ const (
 type peer struct {
 	*Options
 	node string
-	// control is the connection for the session and the events, and orders for everything else, so that a large answer does not delay a beat.
+	// control is the connection for the session and the events, and orders for everything else, so that a large answer does not delay a heartbeat.
 	control, orders *http.Client
 	events          *eventStream
 	updates         updates
@@ -82,7 +82,7 @@ type session struct {
 	end  context.CancelFunc
 }
 
-func (s *session) ended() bool { return s.life.Err() != nil }
+func (s *session) hasEnded() bool { return s.life.Err() != nil }
 
 // currentSession returns nil if there is no session.
 func (p *peer) currentSession() *session {
@@ -102,13 +102,13 @@ func newPeer(o *Options, node string) *peer {
 	return p
 }
 
-// public converts an error for the callers.
-func (p *peer) public(err error) error { return p.Public(p.node, err) }
+// publicError converts an error for the callers.
+func (p *peer) publicError(err error) error { return p.Public(p.node, err) }
 
 // status returns the agent's state for the callers. p.mu must be held.
 func (p *peer) status() Peer {
 	now := p.info
-	now.Err = p.public(now.Err)
+	now.Err = p.publicError(now.Err)
 	return now
 }
 
@@ -187,7 +187,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 		}
 		if err == nil {
 			err = p.Errors.Decode(answer.Error)
-			if !sessionEnded(err) && !p.outdated(s, err) {
+			if !sessionEnded(err) && !p.isOutdated(s, err) {
 				p.mu.Lock()
 				p.report.count(s.Instance, answer.Carried)
 				p.mu.Unlock()
@@ -206,7 +206,7 @@ func (p *peer) do(ctx context.Context, r *request) (json.RawMessage, error) {
 			s.end()
 		}
 		if ctx.Err() != nil {
-			return nil, interrupted(ctx, p.node, p.snapshot().Err)
+			return nil, interruptionError(ctx, p.node, p.snapshot().Err)
 		}
 		p.checkNow()
 		now := time.Now()
@@ -255,7 +255,7 @@ func (p *peer) await(ctx context.Context, r *request) (*session, error) {
 		case <-limit:
 			return nil, &UnreachableError{p.node, why}
 		case <-ctx.Done():
-			return nil, interrupted(ctx, p.node, why)
+			return nil, interruptionError(ctx, p.node, why)
 		}
 	}
 }
@@ -268,7 +268,7 @@ func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	case s != nil && s.cluster != p.Cluster():
 		s.end()
 		return nil, false, nil
-	case s == nil || s.ended():
+	case s == nil || s.hasEnded():
 		return nil, false, p.info.Err
 	case !r.needsBucket:
 		return s, true, nil
@@ -283,7 +283,7 @@ func (p *peer) ready(r *request) (s *session, final bool, why error) {
 	return s, true, nil
 }
 
-// snapshot returns what is known about the agent.
+// snapshot returns the known state of the agent.
 func (p *peer) snapshot() Peer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -331,8 +331,8 @@ func (p *peer) withSender(s *session, r wire.Request) wire.Request {
 	return r
 }
 
-// outdated reports whether a request was refused because the cluster's UUID has changed.
-func (p *peer) outdated(s *session, err error) bool {
+// isOutdated reports whether a request was refused because the cluster's UUID has changed.
+func (p *peer) isOutdated(s *session, err error) bool {
 	_, wrong := err.(*wire.WrongCluster) //nolint:errorlint // the refusal itself
 	return wrong && s.cluster != p.Cluster()
 }

@@ -24,81 +24,81 @@ type updates struct {
 // updateKey identifies a kind of update: the request that carries it, and the bucket or node that it is about.
 type updateKey struct{ request, about string }
 
-func (n *updates) set(key updateKey, value any) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.values == nil {
-		n.values = map[updateKey]any{}
+func (u *updates) set(key updateKey, value any) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.values == nil {
+		u.values = map[updateKey]any{}
 	}
-	n.values[key] = value
-	n.add(key)
+	u.values[key] = value
+	u.add(key)
 }
 
 // change is like set, but does nothing if the value is unchanged.
-func (n *updates) change(key updateKey, value any) {
-	n.mu.Lock()
-	known, ok := n.values[key]
-	n.mu.Unlock()
+func (u *updates) change(key updateKey, value any) {
+	u.mu.Lock()
+	known, ok := u.values[key]
+	u.mu.Unlock()
 	if !ok || !reflect.DeepEqual(known, value) {
-		n.set(key, value)
+		u.set(key, value)
 	}
 }
 
-// add queues an update for sending. n.mu must be held.
-func (n *updates) add(key updateKey) {
-	if !slices.Contains(n.pending, key) {
-		n.pending = append(n.pending, key)
+// add queues an update for sending. u.mu must be held.
+func (u *updates) add(key updateKey) {
+	if !slices.Contains(u.pending, key) {
+		u.pending = append(u.pending, key)
 	}
-	n.wake()
+	u.wake()
 }
 
-func (n *updates) wake() {
+func (u *updates) wake() {
 	select {
-	case n.due <- struct{}{}:
+	case u.due <- struct{}{}:
 	default:
 	}
 }
 
 // forget drops an update.
-func (n *updates) forget(key updateKey) { n.retain(func(k updateKey) bool { return k != key }) }
+func (u *updates) forget(key updateKey) { u.retain(func(k updateKey) bool { return k != key }) }
 
 // retain drops the updates for which keep is false.
-func (n *updates) retain(keep func(updateKey) bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	maps.DeleteFunc(n.values, func(key updateKey, _ any) bool { return !keep(key) })
-	n.pending = slices.DeleteFunc(n.pending, func(key updateKey) bool { return !keep(key) })
+func (u *updates) retain(keep func(updateKey) bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	maps.DeleteFunc(u.values, func(key updateKey, _ any) bool { return !keep(key) })
+	u.pending = slices.DeleteFunc(u.pending, func(key updateKey) bool { return !keep(key) })
 }
 
 // resendAll queues all updates again.
-func (n *updates) resendAll() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for key := range n.values {
-		n.add(key)
+func (u *updates) resendAll() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for key := range u.values {
+		u.add(key)
 	}
 }
 
-// failed queues an update again, unless it was dropped meanwhile.
-func (n *updates) failed(key updateKey) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if _, ok := n.values[key]; ok {
-		n.add(key)
+// requeue queues an update again, unless it was dropped meanwhile.
+func (u *updates) requeue(key updateKey) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if _, ok := u.values[key]; ok {
+		u.add(key)
 	}
 }
 
 // next takes the first update that can be sent now from the queue.
-func (n *updates) next(possible func(updateKey) bool) (key updateKey, value any, ok bool) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	i := slices.IndexFunc(n.pending, possible)
+func (u *updates) next(possible func(updateKey) bool) (key updateKey, value any, ok bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	i := slices.IndexFunc(u.pending, possible)
 	if i < 0 {
 		return updateKey{}, nil, false
 	}
-	key = n.pending[i]
-	n.pending = slices.Delete(n.pending, i, i+1)
-	return key, n.values[key], true
+	key = u.pending[i]
+	u.pending = slices.Delete(u.pending, i, i+1)
+	return key, u.values[key], true
 }
 
 // sendUpdates sends the agent its updates.
@@ -115,7 +115,7 @@ func (p *peer) sendUpdates(ctx context.Context, s *session) {
 		}
 		if err := p.sendUpdate(ctx, key, update); err != nil && ctx.Err() == nil {
 			p.Log.Debug("agent_not_told", "part", "agents", "node", p.node, "what", key.request, "err", err)
-			p.updates.failed(key)
+			p.updates.requeue(key)
 			sleep(ctx, maxBackoff, nil)
 		}
 	}

@@ -26,7 +26,7 @@ type phases struct {
 	// retained are the streams that the first phase keeps open, by node.
 	retained map[string]map[uint16]string
 	broken   engineconn.Failed
-	// opened are the restarted nodes on which [phases.admit] has let clients in.
+	// opened are the restarted nodes on which [phases.admit] has admitted clients.
 	opened []string
 	// streamTimeout is how long to wait for streams to open, as in [workercmd.OpenStreams].
 	streamTimeout time.Duration
@@ -34,8 +34,8 @@ type phases struct {
 	closeOnlyIfNeeded bool
 }
 
-func (l *poll) phases(decisions []Decision) *phases {
-	return &phases{poll: l, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
+func (p *poll) phases(decisions []Decision) *phases {
+	return &phases{poll: p, decisions: decisions, retained: map[string]map[uint16]string{}, broken: engineconn.Failed{}}
 }
 
 // closeStreams runs first: an engine that has lost its copy is about to get an empty one, and a stream restored from the empty
@@ -181,7 +181,7 @@ func (p *phases) openStreams(ctx context.Context) (refused bool) {
 			}
 		}
 	}
-	if !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		for node, into := range wanted {
 			for vb := range into.open {
 				t.MayRollBack(insync.Key{VB: vb, Node: node})
@@ -311,7 +311,7 @@ func (p *phases) admit(ctx context.Context) {
 			}
 		}
 	}
-	if len(refusing) == 0 || !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+	if len(refusing) == 0 || !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		for node := range refusing {
 			if !p.known.HasRefused(node) {
 				t.Admitting(node)

@@ -102,10 +102,10 @@ func TestAPromotionIsRememberedOnlyIfTheCopyStillHasItsUnpersistedChanges(t *tes
 		r := begun(func(string, workercmd.Command) (any, error) {
 			return workercmd.History{Entries: engine, High: high}, nil
 		})
-		l := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{
+		p := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{
 			5: {State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90, UUID: 1},
 		}}}}
-		l.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}})
+		p.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}})
 		assert.Equal(t, begins, r.promotions.Corrected("orders", 5, engine)[0].Seqno, "at seqno %d", high)
 	}
 }
@@ -114,8 +114,8 @@ func TestANodeThatFreezesAfterItsPromotionIsAskedOnce(t *testing.T) {
 	asked := 0
 	r := begun(func(string, workercmd.Command) (any, error) { asked++; return nil, context.DeadlineExceeded })
 	was := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 90}
-	l := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was, 6: was}}}}
-	l.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive}})
+	p := &poll{run: r, answers: map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{5: was, 6: was}}}}
+	p.phases(nil).rememberPromotions(t.Context(), "n1", []workercmd.CopyState{{VB: 5, State: mcbp.VBucketActive}, {VB: 6, State: mcbp.VBucketActive}})
 	assert.Equal(t, 1, asked)
 }
 
@@ -127,11 +127,11 @@ func TestOnlyTheReplicaThatWasRefusedMayRollBack(t *testing.T) {
 	r := begun(func(node string, c workercmd.Command) (any, error) {
 		switch c := c.(type) {
 		case workercmd.Query:
-			is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
+			vbCopy := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
 			if node == "n1" {
-				is.State, is.Topology = mcbp.VBucketActive, [][]string{chain}
+				vbCopy.State, vbCopy.Topology = mcbp.VBucketActive, [][]string{chain}
 			}
-			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is}, Admits: true}, nil
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: vbCopy}, Admits: true}, nil
 		case workercmd.OpenStreams:
 			mu.Lock()
 			defer mu.Unlock()
@@ -153,11 +153,11 @@ func TestARollbackThatIsRefusedAgainIsComparedAgain(t *testing.T) {
 	r := begun(func(node string, c workercmd.Command) (any, error) {
 		switch c := c.(type) {
 		case workercmd.Query:
-			is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
+			vbCopy := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, UUID: 1}
 			if node == "n1" {
-				is.State, is.Topology = mcbp.VBucketActive, [][]string{{"n1", "n2"}}
+				vbCopy.State, vbCopy.Topology = mcbp.VBucketActive, [][]string{{"n1", "n2"}}
 			}
-			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is}, Admits: true}, nil
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: vbCopy}, Admits: true}, nil
 		case workercmd.OpenStreams:
 			asked = append(asked, c.Resume)
 			if len(asked) < 3 {
@@ -208,15 +208,15 @@ func TestABrokenNodeDoesNotKeepOthersFromRollingBack(t *testing.T) {
 
 func TestANodeThatIsKilledSoonAfterItsAdmissionMayHaveLostChanges(t *testing.T) {
 	restarted := func(branch uint64) map[string]workercmd.Copies {
-		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: branch}
-		return map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{0: is}}}
+		vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: branch}
+		return map[string]workercmd.Copies{"n1": {Copies: map[uint16]workercmd.Copy{0: vbCopy}}}
 	}
 	r := begun(func(string, workercmd.Command) (any, error) { return nil, nil }, vbmap.Chain{"n1"})
-	l := &poll{run: r, answers: restarted(1)}
-	assert.NoError(t, r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n1": {Copies: l.answers["n1"].Copies, Admits: true}}))
-	assert.NoError(t, r.observe(t.Context(), time.Now(), l.answers))
+	p := &poll{run: r, answers: restarted(1)}
+	assert.NoError(t, r.observe(t.Context(), time.Now(), map[string]workercmd.Copies{"n1": {Copies: p.answers["n1"].Copies, Admits: true}}))
+	assert.NoError(t, r.observe(t.Context(), time.Now(), p.answers))
 	assert.Empty(t, r.known.Gaps(0, r.doc.Map[0]))
-	l.phases(nil).admit(t.Context())
+	p.phases(nil).admit(t.Context())
 	assert.NoError(t, r.observe(t.Context(), time.Now(), restarted(2)))
 	assert.True(t, r.known.Gaps(0, r.doc.Map[0])["n1"].Forgot)
 }

@@ -49,7 +49,7 @@ func (r *Repairer) Bucket(ctx context.Context, bucket string, o Options) Result 
 	if o.AwaitTurn != nil {
 		o.AwaitTurn()
 	}
-	if run.noted(run.claim(ctx, "janitor")) {
+	if run.check(run.claim(ctx, "janitor")) {
 		run.repair(ctx)
 	}
 	return run.result
@@ -61,7 +61,7 @@ func (r *run) open(ctx context.Context) bool {
 	if r.doc, err = r.Maps.Get(ctx, r.bucket); errors.Is(err, store.ErrNotFound) || err == nil && r.doc.Map == nil {
 		return false
 	}
-	return r.noted(err) && r.noted(r.Maps.Check(ctx, r.doc, nil))
+	return r.check(err) && r.check(r.Maps.Check(ctx, r.doc, nil))
 }
 
 func (r *run) repair(ctx context.Context) {
@@ -73,7 +73,7 @@ func (r *run) repair(ctx context.Context) {
 		again = r.round(ctx, round == 0)
 	}
 	if again {
-		r.failed(errNotSettled)
+		r.recordFailure(errNotSettled)
 	}
 	if len(r.result.Discarded) > 0 {
 		r.log("janitor").Warn("copies_discarded", "copies", r.result.Discarded, "changes", r.result.DiscardedChanges.String())
@@ -152,11 +152,11 @@ func (r *run) createAgain(ctx context.Context) {
 // round queries the nodes, decides and repairs once. It reports whether another round could do more.
 func (r *run) round(ctx context.Context, first bool) (again bool) {
 	l := r.poll(ctx, r.ready)
-	if !r.noted(r.Maps.Check(ctx, r.doc, l.answers)) || !r.noted(r.observe(ctx, l.asked, l.answers)) {
+	if !r.check(r.Maps.Check(ctx, r.doc, l.answers)) || !r.check(r.observe(ctx, l.asked, l.answers)) {
 		return false
 	}
 	decisions := l.decideAll(ctx)
-	if saved, err := l.saveDiscarded(ctx, decisions); !r.noted(err) || saved {
+	if saved, err := l.saveDiscarded(ctx, decisions); !r.check(err) || saved {
 		return saved
 	}
 	clear(r.result.Held)
@@ -176,7 +176,7 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 		}
 		again = again || d.Again
 	}
-	if !r.noted(r.commit(ctx, decisions, l.answers)) {
+	if !r.check(r.commit(ctx, decisions, l.answers)) {
 		return false
 	}
 	p := l.phases(decisions)
@@ -196,12 +196,12 @@ func (r *run) round(ctx context.Context, first bool) (again bool) {
 }
 
 // decideAll makes a decision for each vbucket, reading failover logs as needed.
-func (l *poll) decideAll(ctx context.Context) []Decision {
-	decisions := make([]Decision, len(l.doc.Map))
-	l.decideEach(ctx, func(vb uint16) *Hold {
-		c := l.caseOf(vb)
-		c.Replaced = l.options.Replaced
-		c.Discard, c.Reserved = l.options.Discard, l.reservedNodes(l.bucket, vb)
+func (p *poll) decideAll(ctx context.Context) []Decision {
+	decisions := make([]Decision, len(p.doc.Map))
+	p.decideEach(ctx, func(vb uint16) *Hold {
+		c := p.caseOf(vb)
+		c.Replaced = p.options.Replaced
+		c.Discard, c.Reserved = p.options.Discard, p.reservedNodes(p.bucket, vb)
 		decisions[vb] = Decide(c)
 		return decisions[vb].Hold
 	})
@@ -209,12 +209,12 @@ func (l *poll) decideAll(ctx context.Context) []Decision {
 }
 
 // divergence compares the copies on some nodes with the active.
-func (l *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
-	copies := l.caseOf(d.VB).Copies
+func (p *poll) divergence(d Decision, nodes []string) (all cluster.Divergence) {
+	copies := p.caseOf(d.VB).Copies
 	active := copies[d.Chain.Active()]
 	for _, node := range nodes {
-		shared := fork(active, copies[node])
-		all = append(all, cluster.DivergedCopy{VB: d.VB, Node: node, Changes: copies[node].content() - shared, Missing: active.content() - shared})
+		shared := forkSeqno(active, copies[node])
+		all = append(all, cluster.DivergedCopy{VB: d.VB, Node: node, Changes: copies[node].completeSeqno() - shared, Missing: active.completeSeqno() - shared})
 	}
 	return all
 }
@@ -227,11 +227,11 @@ func (r *run) end(ctx context.Context) {
 	r.release(ctx)
 	repaired := len(r.result.Problems) == 0 && len(r.result.Held) == 0
 	if repaired && len(r.options.Discard) > 0 {
-		r.noted(diverged.Unmark(ctx, r.Saver, r.bucket, lists.Intersect(r.options.Discard, r.ready)))
+		r.check(diverged.Unmark(ctx, r.Saver, r.bucket, lists.Intersect(r.options.Discard, r.ready)))
 	}
 	if repaired && r.doc.Target != nil {
 		_, err := r.Maps.UpdateClaimed(ctx, r.bucket, r.token.Epoch, func(d *store.BucketDoc) error { d.Target = nil; return nil })
-		r.noted(err)
+		r.check(err)
 	}
 	r.Maps.Changed(r.bucket)
 }
@@ -240,37 +240,37 @@ func (r *run) end(ctx context.Context) {
 // that need more than streams, or have a copy on a node that refuses clients.
 func (r *Repairer) Resume(ctx context.Context, bucket string) Result {
 	run := r.begin(bucket)
-	if run.open(ctx) && run.noted(run.claim(ctx, "janitor")) {
+	if run.open(ctx) && run.check(run.claim(ctx, "janitor")) {
 		run.prepare(ctx, run.doc.Servers)
-		if l := run.poll(ctx, run.ready); run.noted(r.Maps.Check(ctx, run.doc, l.answers)) {
-			l.resume(ctx)
+		if p := run.poll(ctx, run.ready); run.check(r.Maps.Check(ctx, run.doc, p.answers)) {
+			p.resume(ctx)
 		}
 		run.release(ctx)
 	}
 	return run.result
 }
 
-func (l *poll) resume(ctx context.Context) {
-	sound := slices.DeleteFunc(l.decideAll(ctx), l.needsRepair)
-	if l.noted(l.track(ctx, l.doc, func(t *insync.Tracker) {
+func (p *poll) resume(ctx context.Context) {
+	sound := slices.DeleteFunc(p.decideAll(ctx), p.needsRepair)
+	if p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		for _, d := range sound { // an interrupted failover may have excluded a replica that is still in the topology
-			t.Reinstate(d.VB, l.answers[d.Chain.Active()].Copies[d.VB].Topology)
+			t.Reinstate(d.VB, p.answers[d.Chain.Active()].Copies[d.VB].Topology)
 		}
 	})) {
-		l.phases(sound).openStreams(ctx)
+		p.phases(sound).openStreams(ctx)
 	}
 }
 
 // needsRepair reports whether a vbucket needs more than streams. Leftover copies don't matter, and neither does an excluded replica.
-func (l *poll) needsRepair(d Decision) bool {
-	chain := l.doc.Map[d.VB]
+func (p *poll) needsRepair(d Decision) bool {
+	chain := p.doc.Map[d.VB]
 	matters := func(a Action) bool {
 		if a.Node == chain.Active() && a.State == mcbp.VBucketActive {
-			is := l.answers[a.Node].Copies[d.VB]
-			return is.State != mcbp.VBucketActive || len(is.Topology) != 1 || len(lists.Exclude(is.Topology[0], chain...)) > 0
+			vbCopy := p.answers[a.Node].Copies[d.VB]
+			return vbCopy.State != mcbp.VBucketActive || len(vbCopy.Topology) != 1 || len(lists.Exclude(vbCopy.Topology[0], chain...)) > 0
 		}
 		return a.State != mcbp.VBucketMissing || chain.Contains(a.Node)
 	}
-	refuses := func(node string) bool { return !l.answers[node].Admits }
+	refuses := func(node string) bool { return !p.answers[node].Admits }
 	return d.Hold != nil || !d.Chain.Equal(chain) || slices.ContainsFunc(d.Actions, matters) || slices.ContainsFunc(chain.Members(), refuses)
 }

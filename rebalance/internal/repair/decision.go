@@ -74,7 +74,7 @@ func (v *view) decide(unfenced []string) (Decision, *Hold) {
 		mustAnswer = v.servers // the active may be anywhere
 	}
 	for _, nodes := range [][]string{members, mustAnswer} {
-		if silent := v.silent(nodes); len(silent) > 0 {
+		if silent := v.silentNodes(nodes); len(silent) > 0 {
 			return Decision{}, &Hold{Why: NoAnswer, Nodes: silent}
 		}
 	}
@@ -104,8 +104,8 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 	holders := v.withData(v.servers)
 	candidates := v.withData(members)
 	switch {
-	case len(holders) == 0 && len(v.halfBuilt()) > 0:
-		return Decision{}, &Hold{Why: HalfBuilt, Nodes: sorted(v.halfBuilt())}
+	case len(holders) == 0 && len(v.halfBuiltNodes()) > 0:
+		return Decision{}, &Hold{Why: HalfBuilt, Nodes: sorted(v.halfBuiltNodes())}
 	case len(candidates) == 0 && len(holders) > 0:
 		return Decision{}, &Hold{Why: OrphanedData, Nodes: sorted(holders)}
 	case len(candidates) == 0 && v.chain.Active() == vbmap.Undefined:
@@ -128,11 +128,11 @@ func (v *view) decideNoActive() (Decision, *Hold) {
 		if hold := v.mustContain(best, v.inState(mcbp.VBucketDead)...); hold != nil {
 			return Decision{}, hold
 		}
-		if beyond := v.durableBeyond(best, v.fed(candidates)); len(beyond) > 0 && !v.covers(best, beyond) {
+		if beyond := v.durableBeyond(best, v.replicatedOnlyNodes(candidates)); len(beyond) > 0 && !v.covers(best, beyond) {
 			return Decision{}, v.conflict(lists.Union([]string{best}, beyond)...)
 		}
 	}
-	return v.apply(best, v.promoted(best))
+	return v.apply(best, v.chainWithActive(best))
 }
 
 // pickMember picks one of candidates, or else a copy outside the chains that was fed by an active: if a move was building that
@@ -142,12 +142,12 @@ func (v *view) pickMember(candidates, holders []string) (string, *Hold) {
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
-	best, hold = v.pick(v.fed(lists.Exclude(holders, v.members()...)), holders)
+	best, hold = v.pick(v.replicatedOnlyNodes(lists.Exclude(holders, v.members()...)), holders)
 	if hold != nil || best != vbmap.Undefined {
 		return best, hold
 	}
 	synced := lists.Keep(candidates, v.inSync)
-	return v.pick(synced, lists.Keep(holders, func(node string) bool { return !v.excluded(node) }))
+	return v.pick(synced, lists.Keep(holders, func(node string) bool { return !v.isExcluded(node) }))
 }
 
 // decideOneActive keeps the active and finds the chain that fits it, unless the active has lost data that other copies have.
@@ -177,7 +177,7 @@ func (v *view) decideOneActive(node string) (Decision, *Hold) {
 // since, no copy is better, but durable writes that it lacks are a conflict.
 func (v *view) betterThan(active string) (string, *Hold) {
 	members := v.members()
-	if half := v.halfBuilt(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
+	if half := v.halfBuiltNodes(); !v.copies[active].hasData() && len(half) > 0 && len(v.withData(members)) == 0 {
 		if v.copies[active].mayHaveAdvanced() {
 			return vbmap.Undefined, v.needHistory([]string{active})
 		}
@@ -190,10 +190,10 @@ func (v *view) betterThan(active string) (string, *Hold) {
 		rivals = v.servers
 	}
 	var ahead, named []string
-	for _, node := range v.fed(v.withData(rivals)) {
+	for _, node := range v.replicatedOnlyNodes(v.withData(rivals)) {
 		switch contains(v.copies[active], v.copies[node]) {
 		case no:
-			if _, shared := common(v.copies[active], v.copies[node]); shared || v.chain.Contains(node) {
+			if _, shared := commonSeqno(v.copies[active], v.copies[node]); shared || v.chain.Contains(node) {
 				ahead = append(ahead, node)
 			}
 			if slices.Contains(members, node) { // copies outside the chains are kept anyway
@@ -288,9 +288,9 @@ func (v *view) fastForwardReady() bool {
 	})
 }
 
-// promoted returns the chain with a new active. The other members keep a place if there are enough places; copies with data come
+// chainWithActive returns the chain with a new active. The other members keep a place if there are enough places; copies with data come
 // first.
-func (v *view) promoted(node string) vbmap.Chain {
+func (v *view) chainWithActive(node string) vbmap.Chain {
 	switch {
 	case node == v.chain.Active():
 		return v.chain
@@ -336,7 +336,7 @@ func (v *view) apply(active string, chain vbmap.Chain) (Decision, *Hold) {
 			case no:
 				discard := slices.Contains(v.discard, node)
 				// lostTail covers a copy that a move was building when the active was killed.
-				if !lostTail(v.copies[active], c) && !uncommitted(v.copies[active], c) {
+				if !lostTail(v.copies[active], c) && !isUncommitted(v.copies[active], c) {
 					if !discard {
 						decision.Kept = append(decision.Kept, node)
 						continue

@@ -64,9 +64,9 @@ func modelCopies() []modelCopy {
 	return copies
 }
 
-// troubledCopies are what a killed engine, an old disk and a broken stream leave behind: copies inside a snapshot, durable writes
+// damagedCopies are what a killed engine, an old disk and a broken stream leave behind: copies inside a snapshot, durable writes
 // that other copies have lost, and actives that went on without them. Some usual ones come after them.
-func troubledCopies() []modelCopy {
+func damagedCopies() []modelCopy {
 	log := first
 	killed := []kv.FailoverEntry{{UUID: 2, Seqno: 2}, {UUID: 1, Seqno: 0}}
 	copies := []modelCopy{
@@ -110,7 +110,7 @@ func (w writes) upTo(seqno uint64) (kept writes) {
 }
 
 // counting returns the writes that the copy is certain to have. It may lack any write of an incomplete snapshot.
-func (c modelCopy) counting() writes { return c.writes.upTo(c.content()) }
+func (c modelCopy) counting() writes { return c.writes.upTo(c.completeSeqno()) }
 
 // durable returns the writes that were acknowledged as durable, as far as the copy can know.
 func (c modelCopy) durable() writes {
@@ -214,17 +214,17 @@ func checkDecisions(t *testing.T, candidates ...[]modelCopy) {
 // actives.
 func TestNoDecisionLosesDurableWrites(t *testing.T) {
 	t.Parallel()
-	checkDecisions(t, troubledCopies(), troubledCopies(), troubledCopies())
+	checkDecisions(t, damagedCopies(), damagedCopies(), damagedCopies())
 }
 
 // The same holds if other copies have every write that the second node has confirmed. Its other data blocks no repair.
 func TestNoDecisionLosesDurableWritesForAnExcludedCopy(t *testing.T) {
 	t.Parallel()
-	second := troubledCopies()
+	second := damagedCopies()
 	for i := range second {
-		second[i].excluded = second[i].fed()
+		second[i].excluded = second[i].isReplicatedOnly()
 	}
-	checkDecisions(t, troubledCopies(), second, troubledCopies())
+	checkDecisions(t, damagedCopies(), second, damagedCopies())
 }
 
 // After an interrupted move, the map and the states of the copies are from different times. For any of them, in the end exactly one
@@ -267,7 +267,7 @@ func (m *janitorModel) String() string {
 	text := fmt.Sprintf("chain %v, fast-forward %v:", m.chain, m.fast)
 	for i, node := range modelNodes {
 		c := m.copies[i]
-		text += fmt.Sprintf(" %s %v %d of %d, durable %d, %v;", node, c.State, c.content(), c.HighSeqno, c.HighPrepared, c.FailoverLog)
+		text += fmt.Sprintf(" %s %v %d of %d, durable %d, %v;", node, c.State, c.completeSeqno(), c.HighSeqno, c.HighPrepared, c.FailoverLog)
 	}
 	return text
 }
@@ -415,7 +415,7 @@ func (m *janitorModel) lostTails(active string) (tails writes) {
 	}
 	for _, entry := range a.FailoverLog {
 		for _, c := range m.copies {
-			if c.fed() {
+			if c.isReplicatedOnly() {
 				tails |= c.counting() &^ c.durable() & (0xff << (8 * entry.UUID))
 			}
 		}
@@ -443,7 +443,7 @@ func (m *janitorModel) checkOutcome(after *janitorModel) error {
 		if lost := c.durable() &^ after.all(); lost != 0 {
 			return fmt.Errorf("durable writes %b of %s are lost", lost, member)
 		}
-		if lost := c.durable() &^ active.writes; lost != 0 && c.fed() && slices.Contains(members, member) {
+		if lost := c.durable() &^ active.writes; lost != 0 && c.isReplicatedOnly() && slices.Contains(members, member) {
 			return fmt.Errorf("%s serves without durable writes %b of %s", node, lost, member)
 		}
 		if c.State != mcbp.VBucketActive && c.State != mcbp.VBucketDead {
@@ -501,7 +501,7 @@ func (m *janitorModel) act(a Action) {
 	if !c.exists() || a.State == mcbp.VBucketActive && c.State != mcbp.VBucketActive {
 		m.branches++
 		c.UUID = 100 + m.branches
-		c.FailoverLog = append([]kv.FailoverEntry{{UUID: c.UUID, Seqno: c.content()}}, c.FailoverLog...)
+		c.FailoverLog = append([]kv.FailoverEntry{{UUID: c.UUID, Seqno: c.completeSeqno()}}, c.FailoverLog...)
 		c.Unfinished = false
 	}
 	c.State, c.Topology = a.State, a.Topology

@@ -55,14 +55,14 @@ func DecideFailover(c FailoverCase) FailoverDecision {
 }
 
 func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
-	if !c.concerned() {
+	if !c.isAffected() {
 		return FailoverDecision{}, &Hold{Why: NotConcerned}
 	}
 	if c.Endangered != nil && !c.AllowUnsafe {
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: c.Chain[:1], Since: c.Endangered.Since}
 	}
 	if c.FastForward == nil {
-		serving := c.serving()
+		serving := c.isServing()
 		c.Unneeded = lists.Keep(c.Chain.Members(), func(node string) bool {
 			mayBeBest := c.Emptied && c.Lacks != nil
 			return c.Gaps[node].Excluded && !mayBeBest || serving && node != c.Chain.Active()
@@ -76,27 +76,27 @@ func decideFailover(c FailoverCase) (FailoverDecision, *Hold) {
 	}
 	survivors := v.chain.Members()
 	accepted := c.Lacks == nil || c.AllowUnsafe || c.Emptied || c.RiskDurable && c.Lacks.InSync
-	if !accepted && len(survivors) > 0 && len(v.silent(survivors)) == 0 && !c.serving() { // a silent survivor may have everything
+	if !accepted && len(survivors) > 0 && len(v.silentNodes(survivors)) == 0 && !c.isServing() { // a silent survivor may have everything
 		return FailoverDecision{}, &Hold{Why: Incomplete, Nodes: sorted(survivors), Since: c.Lacks.Since}
 	}
-	if len(c.Unfenced) > 0 || len(v.silent(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
+	if len(c.Unfenced) > 0 || len(v.silentNodes(v.members())) > 0 || len(v.inState(mcbp.VBucketActive)) > 0 {
 		// Either the vbucket has to be held, or a survivor is already active. Decide handles both.
 		decision := Decide(c.Case)
 		return FailoverDecision{Decision: decision}, decision.Hold
 	}
 	// Only a move could have made a copy outside the chain active, or sent it the last writes, and a move leaves a fast-forward
 	// chain.
-	if silent := v.silent(v.servers); c.FastForward != nil && len(silent) > 0 {
+	if silent := v.silentNodes(v.servers); c.FastForward != nil && len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
 	return v.replaceActive(c.AllowUnsafe, c.Emptied)
 }
 
-// concerned reports whether the chain names a node that is failed over.
-func (c FailoverCase) concerned() bool { return slices.ContainsFunc(c.FailedOver, c.Chain.Contains) }
+// isAffected reports whether the chain names a node that is failed over.
+func (c FailoverCase) isAffected() bool { return slices.ContainsFunc(c.FailedOver, c.Chain.Contains) }
 
-// serving reports whether the active has everything and is not failed over.
-func (c FailoverCase) serving() bool {
+// isServing reports whether the active has everything and is not failed over.
+func (c FailoverCase) isServing() bool {
 	active := c.Chain.Active()
 	_, incomplete := c.Gaps[active]
 	return !incomplete && c.Copies[active].State == mcbp.VBucketActive && !slices.Contains(c.FailedOver, active)
@@ -108,8 +108,8 @@ func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 	holders := v.withData(v.servers)
 	candidates := v.withData(members)
 	switch {
-	case len(holders) == 0 && len(v.halfBuilt()) > 0:
-		return v.promoteHalfBuilt(unsafe || emptied, v.halfBuilt())
+	case len(holders) == 0 && len(v.halfBuiltNodes()) > 0:
+		return v.promoteHalfBuilt(unsafe || emptied, v.halfBuiltNodes())
 	case len(candidates) == 0 && len(holders) > 0:
 		return v.declareLost(unsafe, &Hold{Why: OrphanedData, Nodes: sorted(holders)})
 	case len(members) == 0 && emptied && len(v.servers) > 0:
@@ -117,7 +117,7 @@ func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 	case len(members) == 0:
 		return v.declareLost(unsafe, &Hold{Why: NoData})
 	case len(candidates) == 0: // an empty vbucket
-		decision, hold := v.apply(members[0], v.promoted(members[0]))
+		decision, hold := v.apply(members[0], v.chainWithActive(members[0]))
 		return FailoverDecision{Decision: decision}, hold
 	}
 	best, hold := v.pickMember(candidates, holders)
@@ -125,7 +125,7 @@ func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 	case hold != nil:
 		return FailoverDecision{}, hold
 	case best != vbmap.Undefined:
-		decision, hold := v.apply(best, v.promoted(best))
+		decision, hold := v.apply(best, v.chainWithActive(best))
 		return FailoverDecision{Decision: decision}, hold
 	case !unsafe:
 		return FailoverDecision{}, v.conflict(lists.Union(candidates, holders)...)
@@ -136,11 +136,11 @@ func (v *view) replaceActive(unsafe, emptied bool) (FailoverDecision, *Hold) {
 // recreate creates an empty active for a vbucket whose copies are all gone. The vbuckets are spread
 // over the servers, all of which must have answered, because any of them might have a leftover copy.
 func (v *view) recreate() (FailoverDecision, *Hold) {
-	if silent := v.silent(v.servers); len(silent) > 0 {
+	if silent := v.silentNodes(v.servers); len(silent) > 0 {
 		return FailoverDecision{}, &Hold{Why: NoAnswer, Nodes: silent}
 	}
 	active := v.servers[int(v.vb)%len(v.servers)]
-	decision, hold := v.apply(active, v.promoted(active))
+	decision, hold := v.apply(active, v.chainWithActive(active))
 	return FailoverDecision{Decision: decision}, hold
 }
 
@@ -149,8 +149,8 @@ func (v *view) promoteHalfBuilt(unsafe bool, half []string) (FailoverDecision, *
 	if !unsafe {
 		return FailoverDecision{}, &Hold{Why: HalfBuilt, Nodes: sorted(half)}
 	}
-	best := v.most(half)
-	decision, hold := v.apply(best, v.promoted(best))
+	best := v.mostAdvanced(half)
+	decision, hold := v.apply(best, v.chainWithActive(best))
 	return FailoverDecision{Decision: decision, HalfBuilt: true}, hold
 }
 
@@ -165,7 +165,7 @@ func (v *view) declareLost(unsafe bool, hold *Hold) (FailoverDecision, *Hold) {
 // chooseDespiteConflict promotes the copy that has the most data. Copies with data that it lacks are left out of the chain, because they would be rolled
 // back as replicas. Outside the chain they keep their data.
 func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Hold) {
-	best := v.most(candidates)
+	best := v.mostAdvanced(candidates)
 	chain := vbmap.Chain{best}
 	for _, node := range v.chain.Without(best).Members() {
 		if contains(v.copies[best], v.copies[node]) == yes {
@@ -176,11 +176,11 @@ func (v *view) chooseDespiteConflict(candidates []string) (FailoverDecision, *Ho
 	return FailoverDecision{Decision: decision, Overruled: true}, hold
 }
 
-// most returns the node with the most durable writes. Ties are broken by the complete seqno, then the high seqno, then the order of preference.
-func (v *view) most(nodes []string) string {
+// mostAdvanced returns the node with the most durable writes. Ties are broken by the complete seqno, then the high seqno, then the order of preference.
+func (v *view) mostAdvanced(nodes []string) string {
 	return slices.MaxFunc(nodes, func(x, y string) int {
 		a, b := v.copies[x], v.copies[y]
-		return cmp.Or(cmp.Compare(a.HighPrepared, b.HighPrepared), cmp.Compare(a.content(), b.content()), cmp.Compare(a.HighSeqno, b.HighSeqno))
+		return cmp.Or(cmp.Compare(a.HighPrepared, b.HighPrepared), cmp.Compare(a.completeSeqno(), b.completeSeqno()), cmp.Compare(a.HighSeqno, b.HighSeqno))
 	})
 }
 

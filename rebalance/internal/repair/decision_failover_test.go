@@ -18,7 +18,7 @@ import (
 func TestFailoverDecisionExhaustively(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
-	candidates := append(modelCopies(), troubledCopies()...)
+	candidates := append(modelCopies(), damagedCopies()...)
 	decided := map[string]int{}
 	for length := 1; length <= 3; length++ {
 		for _, chain := range chainsOf([]string{"F", "B", "C"}, length) {

@@ -47,8 +47,8 @@ func (c Copy) sharable(seqno uint64) uint64 {
 
 func (c Copy) exists() bool { return c.State != mcbp.VBucketMissing }
 
-// content is the seqno up to which the copy is complete.
-func (c Copy) content() uint64 {
+// completeSeqno is the seqno up to which the copy is complete.
+func (c Copy) completeSeqno() uint64 {
 	if c.Unfinished {
 		return c.Complete
 	}
@@ -56,27 +56,29 @@ func (c Copy) content() uint64 {
 }
 
 // hasData reports whether the copy has data that must not be deleted.
-func (c Copy) hasData() bool { return c.exists() && c.content() > 0 }
+func (c Copy) hasData() bool { return c.exists() && c.completeSeqno() > 0 }
 
-// halfBuilt reports whether the copy was still receiving its first snapshot.
-func (c Copy) halfBuilt() bool { return c.exists() && c.HighSeqno > 0 && c.content() == 0 }
+// isHalfBuilt reports whether the copy was still receiving its first snapshot.
+func (c Copy) isHalfBuilt() bool { return c.exists() && c.HighSeqno > 0 && c.completeSeqno() == 0 }
 
-// fed reports whether everything in the copy came from an active: clients cannot have written to it.
-func (c Copy) fed() bool { return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending }
+// isReplicatedOnly reports whether everything in the copy came from an active: clients cannot have written to it.
+func (c Copy) isReplicatedOnly() bool {
+	return c.State == mcbp.VBucketReplica || c.State == mcbp.VBucketPending
+}
 
 // mayHaveAdvanced reports whether the copy may have got new changes since it was queried: clients keep writing to an active while the other copies are
 // queried.
 func (c Copy) mayHaveAdvanced() bool { return c.State == mcbp.VBucketActive && c.FailoverLog == nil }
 
-// acknowledged returns the copy without its newest branch if clients have seen nothing of that branch. A killed engine comes back
+// acknowledgedPart returns the copy without its newest branch if clients have seen nothing of that branch. A killed engine comes back
 // active, and commits or aborts durable writes before it can be demoted.
-func (c Copy) acknowledged() Copy {
+func (c Copy) acknowledgedPart() Copy {
 	if len(c.FailoverLog) < 2 {
 		return c
 	}
 	began := c.FailoverLog[0].Seqno
 	unread := c.State == mcbp.VBucketDead && c.Visible > 0 && c.Visible <= began
-	if began < c.content() && unread {
+	if began < c.completeSeqno() && unread {
 		c.FailoverLog = c.FailoverLog[1:]
 		c.UUID, c.HighSeqno, c.Unfinished, c.HighPrepared = c.FailoverLog[0].UUID, began, false, min(c.HighPrepared, began)
 	}
@@ -97,7 +99,7 @@ const (
 // to part would need no rollback, or if it would only roll back an empty branch, or a snapshot that part has not received
 // completely.
 func contains(whole, part Copy) verdict {
-	part = part.acknowledged()
+	part = part.acknowledgedPart()
 	if !part.hasData() {
 		return yes
 	}
@@ -109,7 +111,7 @@ func contains(whole, part Copy) verdict {
 			return unread
 		}
 	}
-	if upper, shared := common(whole, part); shared && part.content() <= upper {
+	if upper, shared := commonSeqno(whole, part); shared && part.completeSeqno() <= upper {
 		return yes
 	}
 	if whole.mayHaveAdvanced() {
@@ -118,28 +120,28 @@ func contains(whole, part Copy) verdict {
 	return no
 }
 
-// common returns the seqno up to which whole shares part's newest non-empty branch, and whether whole has that branch at all.
-func common(whole, part Copy) (seqno uint64, shared bool) {
-	part = part.acknowledged()
+// commonSeqno returns the seqno up to which whole shares part's newest non-empty branch, and whether whole has that branch at all.
+func commonSeqno(whole, part Copy) (seqno uint64, shared bool) {
+	part = part.acknowledgedPart()
 	if whole.UUID == part.UUID && whole.UUID != 0 {
-		return part.sharable(whole.sharable(whole.content())), true
+		return part.sharable(whole.sharable(whole.completeSeqno())), true
 	}
 	// The empty branches that follow the written one prove as much. After many crashes they are all that is left of a log.
 	for _, entry := range part.FailoverLog {
 		if end, has := branchEnd(whole, entry.UUID); has {
 			seqno, shared = part.sharable(whole.sharable(end)), true
 		}
-		if entry.Seqno < part.content() {
+		if entry.Seqno < part.completeSeqno() {
 			break
 		}
 	}
 	return seqno, shared
 }
 
-// fork returns the seqno up to which two copies have the same history. Their failover logs must have been read.
-func fork(a, b Copy) uint64 {
+// forkSeqno returns the seqno up to which two copies have the same history. Their failover logs must have been read.
+func forkSeqno(a, b Copy) uint64 {
 	if a.UUID == b.UUID && a.UUID != 0 {
-		return min(a.sharable(a.content()), b.sharable(b.content()))
+		return min(a.sharable(a.completeSeqno()), b.sharable(b.completeSeqno()))
 	}
 	for _, entry := range a.FailoverLog {
 		if end, shared := branchEnd(b, entry.UUID); shared {
@@ -157,9 +159,9 @@ func branchEnd(c Copy, uuid uint64) (seqno uint64, ok bool) {
 	case i < 0:
 		return 0, false
 	case i == 0:
-		return c.content(), true
+		return c.completeSeqno(), true
 	default:
-		return min(c.FailoverLog[i-1].Seqno, c.content()), true
+		return min(c.FailoverLog[i-1].Seqno, c.completeSeqno()), true
 	}
 }
 
@@ -169,25 +171,25 @@ func lacksDurable(whole, part Copy) bool {
 	if contains(whole, part) == yes {
 		return false
 	}
-	upper, _ := common(whole, part)
+	upper, _ := commonSeqno(whole, part)
 	return part.HighPrepared > upper
 }
 
 // lostTail reports whether part is ahead of active only by plain writes that active once had and then lost, as happens when an
 // engine is killed. The failover logs that matter must have been read.
 func lostTail(active, part Copy) bool {
-	upper, shared := common(active, part)
-	return part.fed() && shared && upper > 0 && part.HighPrepared <= upper
+	upper, shared := commonSeqno(active, part)
+	return part.isReplicatedOnly() && shared && upper > 0 && part.HighPrepared <= upper
 }
 
-// uncommitted reports whether part was an active, and is ahead of active only by durable writes that it did not commit, as
+// isUncommitted reports whether part was an active, and is ahead of active only by durable writes that it did not commit, as
 // after a failover while clients write. No client was told that they succeeded. The failover logs that matter must have been
 // read.
 //
 // On other copies, uncommitted durable writes may have succeeded. A replica gets the commit later. An active that was killed may
 // have lost a commit that was only in memory; such a copy has a new branch that begins at the end of what it had.
-func uncommitted(active, part Copy) bool {
-	upper, shared := common(active, part)
-	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.content()
+func isUncommitted(active, part Copy) bool {
+	upper, shared := commonSeqno(active, part)
+	killed := len(part.FailoverLog) == 0 || part.FailoverLog[0].Seqno >= part.completeSeqno()
 	return part.State == mcbp.VBucketDead && !killed && shared && part.Visible > 0 && part.Visible <= upper
 }

@@ -44,9 +44,9 @@ func TestDecisions(t *testing.T) {
 			if d.Cmd == "janitor" {
 				return c.format(t, Decide(c.Case)) + "\n"
 			}
-			decided := c.tellFailover(t)
+			decided := c.describeFailover(t)
 			c.AllowUnsafe = true
-			if unsafe := c.tellFailover(t); unsafe != decided {
+			if unsafe := c.describeFailover(t); unsafe != decided {
 				decided += "\nunsafe: " + unsafe
 			}
 			return decided + "\n"
@@ -186,7 +186,7 @@ func (c FailoverCase) format(t *testing.T, d Decision) string {
 	return strings.Join(text, "; ")
 }
 
-func (c FailoverCase) tellFailover(t *testing.T) string {
+func (c FailoverCase) describeFailover(t *testing.T) string {
 	d := DecideFailover(c)
 	text := c.format(t, d.Decision)
 	for _, flag := range []struct {

@@ -11,7 +11,7 @@ import (
 // with less than its replicas have, these changes give it a history of its own, and neither side has the data of the other.
 //
 // That is settled like a failover with an immediate return. The copy is made dead, its changes are saved, and the best of the others becomes the
-// active. Then the copy is deleted and built anew. A rollback wouldn't do: after a clean stop the engine begins no new branch, so no stream would
+// active. Then the copy is deleted and built from scratch. A rollback wouldn't do: after a clean stop the engine begins no new branch, so no stream would
 // notice the difference.
 
 // decideUnadmitted reports whether a node's copy has diverged in that way, and then decides.
@@ -23,7 +23,7 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 	rest := *v
 	rest.superseded, rest.copies = node, maps.Clone(v.copies)
 	rest.copies[node] = Copy{State: mcbp.VBucketDead}
-	if silent := v.silent(v.servers); len(silent) > 0 && len(rest.inState(mcbp.VBucketActive)) == 0 && len(v.fastForward) > 0 {
+	if silent := v.silentNodes(v.servers); len(silent) > 0 && len(rest.inState(mcbp.VBucketActive)) == 0 && len(v.fastForward) > 0 {
 		return Decision{}, &Hold{Why: NoAnswer, Nodes: silent}, true // a move may have made one of them active
 	}
 	decision, hold := rest.decideAnswered()
@@ -56,5 +56,5 @@ func (v *view) decideUnadmitted(node string) (_ Decision, _ *Hold, diverged bool
 // hasFileOf reports whether heir has all that an unadmitted copy had in its file. If heir lacks an
 // acknowledged durable write, so does that copy, and a conflict would protect nothing.
 func hasFileOf(heir, unadmitted Copy) bool {
-	return fork(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
+	return forkSeqno(heir, unadmitted) >= max(unadmitted.Loaded, unadmitted.HighPrepared)
 }

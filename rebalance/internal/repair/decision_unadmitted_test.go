@@ -26,14 +26,14 @@ func TestAnUnadmittedCopyOnlyGivesWayToOneThatHasAllDurableWrites(t *testing.T) 
 		"the changes can't be saved":                 {state: mcbp.VBucketReplica, replaceable: true, unsaved: true},
 	} {
 		other := Copy{State: c.state, HighSeqno: 100, HighPrepared: 100, UUID: 1, FailoverLog: log[1:], Serves: c.serves}
-		is := Case{Chain: vbmap.Chain{"a", "b"}, Servers: []string{"a", "b"}, Copies: map[string]Copy{"a": own, "b": other}}
+		input := Case{Chain: vbmap.Chain{"a", "b"}, Servers: []string{"a", "b"}, Copies: map[string]Copy{"a": own, "b": other}}
 		if c.replaceable {
-			is.Replaceable = []string{"a"}
+			input.Replaceable = []string{"a"}
 		}
 		if c.unsaved {
-			is.Unsaved = []string{"a"}
+			input.Unsaved = []string{"a"}
 		}
-		if d := Decide(is); c.replaced {
+		if d := Decide(input); c.replaced {
 			assert.Equal(t, []string{"a"}, d.Discarded, name)
 			assert.Equal(t, "b", d.Chain.Active(), name)
 		} else if assert.NotNil(t, d.Hold, name) {

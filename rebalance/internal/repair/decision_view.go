@@ -54,7 +54,7 @@ type view struct {
 	unneeded    []string
 	replaceable []string
 	unsaved     []string
-	// superseded is the node whose copy is to be built anew, if any. It counts as empty.
+	// superseded is the node whose copy is to be built from scratch, if any. It counts as empty.
 	superseded string
 	gaps       map[string]insync.Gap
 	copies     map[string]Copy
@@ -87,8 +87,8 @@ func newView(c Case) *view {
 // members are the nodes of both chains, in order of preference.
 func (v *view) members() []string { return lists.Union(v.chain.Members(), v.fastForward.Members()) }
 
-// silent returns the nodes that are needed and did not answer, sorted by name.
-func (v *view) silent(nodes []string) []string {
+// silentNodes returns the nodes that are needed and did not answer, sorted by name.
+func (v *view) silentNodes(nodes []string) []string {
 	return sorted(lists.Keep(nodes, func(node string) bool {
 		_, answered := v.copies[node]
 		return !answered && !slices.Contains(v.unneeded, node)
@@ -104,13 +104,13 @@ func (v *view) withData(nodes []string) []string {
 	return lists.Keep(nodes, func(node string) bool { return v.copies[node].hasData() })
 }
 
-func (v *view) fed(nodes []string) []string {
-	return lists.Keep(nodes, func(node string) bool { return v.copies[node].fed() })
+func (v *view) replicatedOnlyNodes(nodes []string) []string {
+	return lists.Keep(nodes, func(node string) bool { return v.copies[node].isReplicatedOnly() })
 }
 
-// halfBuilt returns the servers that were still receiving their first snapshot, in order of preference.
-func (v *view) halfBuilt() []string {
-	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].halfBuilt() })
+// halfBuiltNodes returns the servers that were still receiving their first snapshot, in order of preference.
+func (v *view) halfBuiltNodes() []string {
+	return lists.Keep(v.servers, func(node string) bool { return v.copies[node].isHalfBuilt() })
 }
 
 // durableBeyond returns the nodes that have confirmed durable writes that node does not have.
@@ -125,9 +125,11 @@ func (v *view) inSync(node string) bool {
 	return !incomplete && v.chain.Contains(node) && len(v.fastForward) == 0
 }
 
-// excluded reports whether a node's replica is out of the topology. The in-sync copies then have every durable write that it helped to acknowledge,
+// isExcluded reports whether a node's replica is out of the topology. The in-sync copies then have every durable write that it helped to acknowledge,
 // and any extra data on it is plain writes from a lost active.
-func (v *view) excluded(node string) bool { return v.gaps[node].Excluded && v.copies[node].fed() }
+func (v *view) isExcluded(node string) bool {
+	return v.gaps[node].Excluded && v.copies[node].isReplicatedOnly()
+}
 
 // topology returns the topology for the active of a chain. Excluded replicas stay out, unless an active would lose its majority: engine
 // 8.0.1 may then abort acknowledged writes.
@@ -141,7 +143,7 @@ func (v *view) topology(chain vbmap.Chain) [][]string {
 
 // covers reports whether node is in sync and has everything that the others have ever confirmed.
 func (v *view) covers(node string, others []string) bool {
-	return v.inSync(node) && len(lists.Keep(others, v.excluded)) == len(others)
+	return v.inSync(node) && len(lists.Keep(others, v.isExcluded)) == len(others)
 }
 
 // pick returns the first of candidates that has the data of every node in others, or "" if there is none. It tries copies in the

@@ -15,7 +15,7 @@ import (
 // vbuckets that are held for a silent replica; the others get their topology when they are repaired.
 func (p *phases) exclude(ctx context.Context) {
 	states, excluded := map[string][]workercmd.CopyState{}, map[string][]insync.Key{}
-	if !p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+	if !p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
 		for _, d := range p.decisions {
 			if !p.awaitsReplica(d) {
 				continue
@@ -37,7 +37,7 @@ func (p *phases) exclude(ctx context.Context) {
 	for _, node := range done {
 		p.result.States += len(states[node])
 		p.log("janitor").Info("topologies_set", "node", node, "vbuckets", len(states[node]), "replicas_fenced", len(excluded[node]))
-		p.noted(p.track(ctx, p.doc, func(t *insync.Tracker) {
+		p.check(p.track(ctx, p.doc, func(t *insync.Tracker) {
 			for _, replica := range excluded[node] {
 				t.Excluding(replica, p.now())
 			}

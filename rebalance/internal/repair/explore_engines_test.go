@@ -34,7 +34,7 @@ type engineCopy struct {
 
 func (c engineCopy) high() uint64 { return uint64(len(c.changes)) }
 
-func (c engineCopy) prepared() (seqno uint64) {
+func (c engineCopy) preparedSeqno() (seqno uint64) {
 	for i, change := range c.changes {
 		if change.durable {
 			seqno = uint64(i + 1)
@@ -48,8 +48,8 @@ type engineNode struct {
 	engineCopy
 	disk, backup engineCopy
 	up, admits   bool
-	// load counts the engine's starts.
-	load int
+	// incarnation counts the engine's starts.
+	incarnation int
 	// unreachable means that the manager can't reach the node's agent.
 	unreachable bool
 	// noticed is when a manager last heard from the engine, directly or through other agents. stopped is the same, before it last went down.
@@ -79,7 +79,7 @@ func (n *engineNode) receives(producer string) bool {
 
 func (n *engineNode) receive(changes []modelChange) {
 	n.changes = changes
-	n.confirmed = workercmd.Confirmed{0: max(n.confirmed[0], n.prepared())}
+	n.confirmed = workercmd.Confirmed{0: max(n.confirmed[0], n.preparedSeqno())}
 }
 
 // branch begins a new branch of a copy's history.
@@ -139,11 +139,11 @@ func (m *model) setState(name string, s workercmd.CopyState) {
 	n.disk = n.engineCopy
 }
 
-func (m *model) loadID(n *engineNode) string {
+func (m *model) incarnationID(n *engineNode) string {
 	if m.oldAgents {
 		return ""
 	}
-	return strconv.Itoa(n.load)
+	return strconv.Itoa(n.incarnation)
 }
 
 func (m *model) answer(n *engineNode) workercmd.Copies {
@@ -151,14 +151,14 @@ func (m *model) answer(n *engineNode) workercmd.Copies {
 		Admits: n.admits, Copies: map[uint16]workercmd.Copy{}, Streams: map[uint16]string{}, Wanted: map[uint16]string{},
 		Heard: map[string]time.Duration{}, Silent: map[string]time.Duration{},
 	}
-	answer.Load = m.loadID(n)
+	answer.Load = m.incarnationID(n)
 	lag := time.Duration(0)
 	if n.state == mcbp.VBucketReplica && !n.polled.IsZero() && n.high() >= n.polledSeqno {
 		lag = max(time.Millisecond, m.now.Sub(n.polled))
 	}
 	if n.state != mcbp.VBucketMissing {
 		answer.Copies[0] = workercmd.Copy{
-			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(), HighPrepared: n.prepared(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
+			State: n.state, Topology: n.topology, HighSeqno: n.high(), Complete: n.high(), HighPrepared: n.preparedSeqno(), Persisted: n.disk.high(), UUID: n.history[0].UUID,
 			Lag: lag,
 		}
 	}
@@ -196,7 +196,7 @@ func (a modelWorkers) Ask(_ context.Context, _ time.Duration, _, node string, c 
 	case workercmd.Query:
 		return a.answer(n), nil
 	case workercmd.ReadHistory:
-		return workercmd.History{Entries: n.history, High: n.high(), HighPrepared: n.prepared(), Load: a.loadID(n)}, nil
+		return workercmd.History{Entries: n.history, High: n.high(), HighPrepared: n.preparedSeqno(), Load: a.incarnationID(n)}, nil
 	case workercmd.EnableTraffic:
 		n.admits = true
 	case workercmd.EndStreams:
@@ -236,11 +236,11 @@ func (a modelWorkers) Renew(_ context.Context, _, node string) (confirmed worker
 	return confirmed, nil
 }
 
-func (a modelWorkers) LastHeard(node string) time.Time   { return a.known(a.node(node).noticed) }
-func (a modelWorkers) Interrupted(node string) time.Time { return a.known(a.node(node).stopped) }
+func (a modelWorkers) LastHeard(node string) time.Time   { return a.ifKnown(a.node(node).noticed) }
+func (a modelWorkers) Interrupted(node string) time.Time { return a.ifKnown(a.node(node).stopped) }
 
-// known returns zero for a time before the manager started.
-func (m *model) known(at time.Time) time.Time {
+// ifKnown returns zero for a time before the manager started.
+func (m *model) ifKnown(at time.Time) time.Time {
 	if at.Before(m.managerSince) {
 		return time.Time{}
 	}

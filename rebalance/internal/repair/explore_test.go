@@ -52,7 +52,7 @@ type model struct {
 	now      time.Time
 	nodes    [4]engineNode
 	branches uint64
-	// oldAgents are those of release 0.6: they report no load IDs, and restore streams before their nodes admit clients.
+	// oldAgents are those of release 0.6: they report no incarnation IDs, and restore streams before their nodes admit clients.
 	oldAgents bool
 
 	chain   vbmap.Chain
@@ -129,16 +129,16 @@ func (m *model) manage(f func(ctx context.Context, r *Repairer)) {
 }
 
 func (m *model) janitor() {
-	if m.serving() != nil {
+	if m.isServing() != nil {
 		m.polledAt = m.now
 	}
 	m.manage(func(ctx context.Context, r *Repairer) {
-		m.warned(r.Bucket(ctx, "b", Options{OnlyIfNeeded: true}).Losses)
+		m.recordWarnings(r.Bucket(ctx, "b", Options{OnlyIfNeeded: true}).Losses)
 	})
 }
 
-// warned releases the manager from the writes that warnings name.
-func (m *model) warned(losses []cluster.PossibleLoss) {
+// recordWarnings releases the manager from the writes that warnings name.
+func (m *model) recordWarnings(losses []cluster.PossibleLoss) {
 	for _, loss := range losses {
 		m.release(func(c modelChange) bool { return !loss.Since.IsZero() && !c.at.Before(loss.Since) })
 	}
@@ -158,7 +158,7 @@ func (m *model) failOver(nodes []string, unsafe bool) {
 				return
 			}
 			m.unsafe = true
-			m.warned(forecast.Losses)
+			m.recordWarnings(forecast.Losses)
 			if len(forecast.Lost)+len(forecast.Overruled)+len(forecast.HalfBuilt) > 0 {
 				m.promised = nil
 			}
@@ -183,7 +183,7 @@ func (m *model) listen() {
 	for _, name := range m.servers {
 		if n := m.node(name); m.managed && m.audible(name) {
 			n.noticed = m.now
-		} else if n == m.serving() && !m.audible(name) {
+		} else if n == m.isServing() && !m.audible(name) {
 			m.release(func(c modelChange) bool { return !c.durable && m.now.Sub(c.at) <= graceTime })
 		}
 	}
@@ -215,8 +215,8 @@ func subsets(names []string, size int) (all [][]string) {
 	return all
 }
 
-// serving returns the active if clients can use it.
-func (m *model) serving() *engineNode {
+// isServing returns the active if clients can use it.
+func (m *model) isServing() *engineNode {
 	if name := m.chain.Active(); name != vbmap.Undefined {
 		if n := m.node(name); n.up && n.admits && n.state == mcbp.VBucketActive {
 			return n
@@ -227,7 +227,7 @@ func (m *model) serving() *engineNode {
 
 // write is acknowledged when only the active and the nodes in confirming have it, all in memory.
 func (m *model) write(durable bool, confirming []string) {
-	active, change := m.serving(), modelChange{m.now, durable}
+	active, change := m.isServing(), modelChange{m.now, durable}
 	active.changes = append(slices.Clip(active.changes), change)
 	for _, name := range confirming {
 		m.node(name).receive(active.changes)
@@ -269,8 +269,8 @@ func (m *model) seemsWell() (well bool) {
 		return false
 	}
 	m.manage(func(ctx context.Context, r *Repairer) {
-		is, err := r.Safety(ctx, m.doc(), m.audible)
-		well = err == nil && is.OutOfSync+is.Dead+is.NotDurable == 0
+		safety, err := r.Safety(ctx, m.doc(), m.audible)
+		well = err == nil && safety.OutOfSync+safety.Dead+safety.NotDurable == 0
 	})
 	return well
 }
@@ -290,8 +290,8 @@ func (m *model) deliver(n *engineNode) {
 	}
 }
 
-// mend ends the faults of a node's links. A link that has carried nothing yet can't be distinguished from one that still hangs.
-func (m *model) mend(n *engineNode) {
+// heal ends the faults of a node's links. A link that has carried nothing yet can't be distinguished from one that still hangs.
+func (m *model) heal(n *engineNode) {
 	n.hangs, n.slow = false, false
 	m.deliver(n)
 }
@@ -299,12 +299,12 @@ func (m *model) mend(n *engineNode) {
 // intrude simulates the effect of a rebalance or an older manager on exclusions.
 func (m *model) intrude() {
 	m.epoch++
-	m.serving().topology = [][]string{m.chain.Clone()}
+	m.isServing().topology = [][]string{m.chain.Clone()}
 }
 
 func (m *model) stop(name string, cleanly bool) {
 	n := m.node(name)
-	if n == m.serving() {
+	if n == m.isServing() {
 		// If several links fall silent while no manager runs, and none is left, that is taken for the end of the active.
 		isolated := !m.managed && len(m.chain.Replicas()) > 1 && allOf(m.chain.Replicas(), func(replica string) bool { return !m.node(replica).receives(name) })
 		m.release(func(c modelChange) bool { return !c.durable && (isolated || m.now.Sub(c.at) <= graceTime) })
@@ -319,7 +319,7 @@ func (m *model) stop(name string, cleanly bool) {
 
 func (m *model) start(name string, files engineCopy) {
 	n := m.node(name)
-	n.engineCopy, n.clean, n.up, n.load = files, false, true, n.load+1
+	n.engineCopy, n.clean, n.up, n.incarnation = files, false, true, n.incarnation+1
 	if files.state == mcbp.VBucketActive && !files.clean {
 		m.branch(n)
 	}
@@ -363,7 +363,7 @@ func (m *model) steps() (all []step) {
 			all = append(all, step{name, kind, do})
 		}
 	}
-	fault, active := m.faults < mostFaults, m.serving()
+	fault, active := m.faults < mostFaults, m.isServing()
 	add(basic, true, "wait", (*model).wait)
 	add(basic, m.managed, "janitor", (*model).janitor)
 	add(basic, m.managed && fault, "stop the manager", func(m *model) { m.managed, m.gaps, m.faults = false, nil, m.faults+1 })
@@ -382,7 +382,7 @@ func (m *model) steps() (all []step) {
 		add(ofRestarts, n == active && fault, "stop "+name, func(m *model) { m.stop(name, true) })
 		add(basic, n.live && !n.hangs && fault, "hang the links into "+name, func(m *model) { m.node(name).hangs, m.faults = true, m.faults+1 })
 		add(ofNetwork, n.live && !n.slow && fault, "slow the links into "+name, func(m *model) { m.node(name).slow, m.faults = true, m.faults+1 })
-		add(basic, n.hangs || n.slow, "mend the links into "+name, func(m *model) { m.mend(m.node(name)) })
+		add(basic, n.hangs || n.slow, "mend the links into "+name, func(m *model) { m.heal(m.node(name)) })
 		add(ofNetwork, !n.unreachable && fault, "cut the manager off from "+name, func(m *model) { m.node(name).unreachable, m.faults = true, m.faults+1 })
 		add(ofNetwork, n.unreachable, "let the manager reach "+name, func(m *model) { m.node(name).unreachable = false })
 		if n.up || n.unreachable || !m.managed { // an engine only gets its bucket from a manager
@@ -406,7 +406,7 @@ func (m *model) steps() (all []step) {
 func (m model) after(s step) model { //nolint:gocritic // the copy is the point
 	s.do(&m)
 	m.listen()
-	if n := m.serving(); n != nil && slices.ContainsFunc(m.promised, func(c modelChange) bool { return !slices.Contains(n.changes, c) }) {
+	if n := m.isServing(); n != nil && slices.ContainsFunc(m.promised, func(c modelChange) bool { return !slices.Contains(n.changes, c) }) {
 		m.broken = lostInSilence
 	}
 	if !m.unsafe && slices.ContainsFunc(lists.Exclude(engineNames, m.chain...), func(name string) bool { return len(m.majorities(name)) > 0 }) {
@@ -451,7 +451,7 @@ func (s *story) String() string {
 func (s *story) check(t *testing.T) *story {
 	t.Helper()
 	if s.broken != "" {
-		t.Fatalf("%s: %s", s.broken, s.shortened())
+		t.Fatalf("%s: %s", s.broken, s.shrink())
 	}
 	return s
 }
@@ -467,8 +467,8 @@ func (s *story) follow(names ...string) *story {
 	return s
 }
 
-// shortened leaves out the steps without which the promise is broken too.
-func (s *story) shortened() *story {
+// shrink leaves out the steps without which the promise is broken too.
+func (s *story) shrink() *story {
 	var names []string
 	first := s
 	for ; first.before != nil; first = first.before {
@@ -476,7 +476,7 @@ func (s *story) shortened() *story {
 	}
 	for i := range names {
 		if at := first.follow(slices.Delete(slices.Clone(names), i, i+1)...); at.broken == s.broken {
-			return at.shortened()
+			return at.shrink()
 		}
 	}
 	return s
@@ -506,13 +506,13 @@ func TestInSyncRules(t *testing.T) {
 			if replicas < 3 {
 				exploreAll(t, healthy, *depth, ofRestarts)
 			}
-			dice := seeds.Rand()
+			rng := seeds.Rand()
 			for _, first := range starts {
 				exploreAll(t, first, *depth-1, ofNetwork)
 				for range *walks {
 					for at, left := first, 20; left > 0; left-- {
 						steps := at.steps()
-						at = at.then(steps[dice.IntN(len(steps))]).check(t)
+						at = at.then(steps[rng.IntN(len(steps))]).check(t)
 					}
 				}
 			}

@@ -77,12 +77,12 @@ func (r *Repairer) Failover(ctx context.Context, bucket string, nodes []string, 
 func (r *Repairer) DryRun(ctx context.Context, doc store.BucketDoc, nodes []string, risk Risk, up func(node string) bool, forecast bool) FailoverResult {
 	f := r.failover(doc.Name, nodes, risk)
 	f.doc, f.forecast = doc, forecast
-	if l, err := f.pollSurvivors(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.noted(err) {
-		for node, answer := range l.answers {
+	if p, err := f.pollSurvivors(ctx, lists.Keep(lists.Exclude(doc.Servers, nodes...), up)); f.check(err) {
+		for node, answer := range p.answers {
 			answer.Streams = nil // a failover ends them first
-			l.answers[node] = answer
+			p.answers[node] = answer
 		}
-		for _, d := range f.decideAll(ctx, l) {
+		for _, d := range f.decideAll(ctx, p) {
 			f.addToResult(d)
 		}
 	}
@@ -115,7 +115,7 @@ type failover struct {
 
 // begin reports whether the bucket can be changed at all.
 func (f *failover) begin(ctx context.Context) bool {
-	if !f.noted(f.claim(ctx, "failover")) {
+	if !f.check(f.claim(ctx, "failover")) {
 		return false
 	}
 	f.findSlow()
@@ -147,7 +147,7 @@ func (f *failover) expel(ctx context.Context) bool {
 		return true
 	}
 	if !timing.Sleep(ctx, time.Until(f.dropped)) {
-		f.failed(context.Cause(ctx))
+		f.recordFailure(context.Cause(ctx))
 		return false
 	}
 	answers, failed := engineconn.Each(f.ready, func(node string) (workercmd.Expelled, error) {
@@ -168,7 +168,7 @@ func (f *failover) replace(ctx context.Context) {
 	f.ready, _ = f.sendAll(ctx, f.Limits.Query, f.ready, "ending streams", workercmd.EndStreams{Token: f.token, Producers: f.nodes})
 	l := f.poll(ctx, f.ready)
 	f.responsive = slices.Sorted(maps.Keys(l.answers))
-	if !f.noted(f.observe(ctx, l.asked, l.answers)) || !f.noted(f.dismiss(ctx, l)) || !f.noted(f.recordTakenOver(ctx, l)) {
+	if !f.check(f.observe(ctx, l.asked, l.answers)) || !f.check(f.dismiss(ctx, l)) || !f.check(f.recordTakenOver(ctx, l)) {
 		return
 	}
 	decisions := f.decideAll(ctx, l)
@@ -176,7 +176,7 @@ func (f *failover) replace(ctx context.Context) {
 	for vb, d := range decisions {
 		plain[vb] = d.Decision
 	}
-	if !f.noted(f.commit(ctx, plain, l.answers)) {
+	if !f.check(f.commit(ctx, plain, l.answers)) {
 		return
 	}
 	for _, d := range decisions {
@@ -197,14 +197,14 @@ const streamTimeout = time.Second
 
 // dismiss excludes silent survivors whose confirmed writes are all on an in-sync copy, so that the failover need not wait for them. It does nothing
 // if a move may have been running, which could have given them more than they have confirmed.
-func (f *failover) dismiss(ctx context.Context, l *poll) error {
+func (f *failover) dismiss(ctx context.Context, p *poll) error {
 	if f.doc.Target != nil {
 		return nil
 	}
 	var silent []string
 	for _, chain := range f.doc.Map {
 		if slices.Contains(f.nodes, chain.Active()) {
-			silent = lists.Union(silent, lists.Keep(lists.Exclude(chain, f.nodes...), func(node string) bool { return !l.answered(node) }))
+			silent = lists.Union(silent, lists.Keep(lists.Exclude(chain, f.nodes...), func(node string) bool { return !p.hasAnswered(node) }))
 		}
 	}
 	if len(silent) == 0 {
@@ -215,14 +215,14 @@ func (f *failover) dismiss(ctx context.Context, l *poll) error {
 	if len(failed) > 0 {
 		f.log("failover").Info("confirmed_writes_unknown", "err", failed)
 	}
-	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, l.answers, confirmed) })
+	return f.update(ctx, func(t *insync.Tracker) { t.Dismiss(f.doc.Map, f.nodes, p.answers, confirmed) })
 }
 
 // recordTakenOver records a possible loss for vbuckets that the failed-over nodes may have taken over. The check before the failover is not enough,
 // because a takeover may have finished since.
-func (f *failover) recordTakenOver(ctx context.Context, l *poll) error {
+func (f *failover) recordTakenOver(ctx context.Context, p *poll) error {
 	return f.track(ctx, f.doc, func(t *insync.Tracker) {
-		for _, loss := range insync.TakenOver(f.doc, f.nodes, l.serves) {
+		for _, loss := range insync.TakenOver(f.doc, f.nodes, p.serves) {
 			loss.Found = f.now().UTC()
 			for _, vb := range loss.VBuckets {
 				t.Lose(loss, vb)
@@ -233,29 +233,29 @@ func (f *failover) recordTakenOver(ctx context.Context, l *poll) error {
 }
 
 // serves reports whether clients can write to a copy. The state by itself proves nothing: a restarted engine may not have saved its last change.
-func (l *poll) serves(key insync.Key) bool {
-	return l.answers[key.Node].Admits && l.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
+func (p *poll) serves(key insync.Key) bool {
+	return p.answers[key.Node].Admits && p.answers[key.Node].Copies[key.VB].State == mcbp.VBucketActive
 }
 
-func (f *failover) decideAll(ctx context.Context, l *poll) []FailoverDecision {
-	decisions := make([]FailoverDecision, len(l.doc.Map))
-	l.decideEach(ctx, func(vb uint16) *Hold {
-		decisions[vb] = f.decide(l, vb)
+func (f *failover) decideAll(ctx context.Context, p *poll) []FailoverDecision {
+	decisions := make([]FailoverDecision, len(p.doc.Map))
+	p.decideEach(ctx, func(vb uint16) *Hold {
+		decisions[vb] = f.decide(p, vb)
 		return decisions[vb].Hold
 	})
 	return decisions
 }
 
-func (f *failover) decide(l *poll, vb uint16) FailoverDecision {
+func (f *failover) decide(p *poll, vb uint16) FailoverDecision {
 	// Most chains of a large cluster don't name the nodes, and collecting their copies from every answer would be wasted.
-	if c := (FailoverCase{Case: Case{VB: vb, Chain: l.doc.Map[vb], FailedOver: f.nodes}}); !c.concerned() {
+	if c := (FailoverCase{Case: Case{VB: vb, Chain: p.doc.Map[vb], FailedOver: f.nodes}}); !c.isAffected() {
 		return DecideFailover(c)
 	}
-	c := FailoverCase{Case: l.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
+	c := FailoverCase{Case: p.caseOf(vb), AllowUnsafe: f.risk == RiskAll, RiskDurable: f.risk == RiskDurable, Fed: map[string]string{}}
 	c.Emptied = f.risk == RiskEmptied
 	survivors := lists.Exclude(c.Chain, f.nodes...)
-	c.FailedOver, c.Lacks, c.Endangered = f.nodes, l.known.Lacks(vb, c.Chain, survivors), l.known.Endangered(vb, c.Chain, survivors)
-	for node, answer := range l.answers {
+	c.FailedOver, c.Lacks, c.Endangered = f.nodes, p.known.Lacks(vb, c.Chain, survivors), p.known.Endangered(vb, c.Chain, survivors)
+	for node, answer := range p.answers {
 		if producer := answer.Streams[vb]; slices.Contains(f.nodes, producer) {
 			c.Fed[node] = producer
 		}
@@ -313,7 +313,7 @@ func (f *failover) end(ctx context.Context) {
 		}
 		return nil
 	})
-	f.noted(err)
+	f.check(err)
 	f.Maps.Publish(ctx, f.bucket)
 }
 
@@ -324,17 +324,17 @@ const checkTimeout = 2 * time.Second
 const maxCheckPolls = 3
 
 // pollSurvivors repeats its poll while it finds a possible loss.
-func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (l *poll, err error) {
+func (f *failover) pollSurvivors(ctx context.Context, survivors []string) (p *poll, err error) {
 	f.checking = true
 	for attempt := 1; ; attempt++ {
-		l = f.pollOf(f.now(), f.queryWithin(ctx, checkTimeout, survivors))
-		_ = f.recheck(ctx, l.answers) // the vbuckets that need these nodes are reported as held
-		if err := f.observe(ctx, l.asked, l.answers); err != nil {
+		p = f.pollOf(f.now(), f.queryWithin(ctx, checkTimeout, survivors))
+		_ = f.recheck(ctx, p.answers) // the vbuckets that need these nodes are reported as held
+		if err := f.observe(ctx, p.asked, p.answers); err != nil {
 			return nil, err
 		}
-		f.run.result.Losses = append(f.known.WithoutNodes(f.nodes, f.doc.Map, l.answered), insync.TakenOver(f.doc, f.nodes, l.serves)...)
+		f.run.result.Losses = append(f.known.WithoutNodes(f.nodes, f.doc.Map, p.hasAnswered), insync.TakenOver(f.doc, f.nodes, p.serves)...)
 		if len(f.run.result.Losses) == 0 || attempt == maxCheckPolls {
-			return l, nil
+			return p, nil
 		}
 		// A rebalance may have changed chains meanwhile, and deleted their old copies.
 		if f.doc, err = f.Maps.Get(ctx, f.bucket); err != nil {

@@ -20,45 +20,45 @@ import (
 
 // decideEach calls decide for each vbucket. It reads the failover logs that the holds ask for, and decides those vbuckets again, until no new
 // logs are needed.
-func (l *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
-	all := make([]uint16, len(l.doc.Map))
+func (p *poll) decideEach(ctx context.Context, decide func(vb uint16) *Hold) {
+	all := make([]uint16, len(p.doc.Map))
 	for vb := range all {
 		all[vb] = uint16(vb)
 	}
 	for undecided := all; len(undecided) > 0; {
-		needed, silent := map[string][]uint16{}, len(l.silent)
+		needed, silent := map[string][]uint16{}, len(p.silent)
 		undecided = slices.DeleteFunc(slices.Clone(undecided), func(vb uint16) bool {
-			unread := l.unread(vb, decide(vb))
+			unread := p.unreadLogs(vb, decide(vb))
 			for _, node := range unread {
 				needed[node] = append(needed[node], vb)
 			}
 			return len(unread) == 0
 		})
-		if l.addHistories(ctx, needed); len(l.silent) > silent { // earlier decisions may rely on that node's answer
+		if p.addHistories(ctx, needed); len(p.silent) > silent { // earlier decisions may rely on that node's answer
 			undecided = all
 		}
 	}
 }
 
-// unread returns the nodes whose failover logs a hold asks for, and that haven't been asked for them yet.
-func (l *poll) unread(vb uint16, hold *Hold) []string {
+// unreadLogs returns the nodes whose failover logs a hold asks for, and that haven't been asked for them yet.
+func (p *poll) unreadLogs(vb uint16, hold *Hold) []string {
 	if !hold.NeedsHistory() {
 		return nil
 	}
-	return lists.Keep(hold.Nodes, func(node string) bool { _, known := l.histories[insync.Key{VB: vb, Node: node}]; return !known })
+	return lists.Keep(hold.Nodes, func(node string) bool { _, known := p.histories[insync.Key{VB: vb, Node: node}]; return !known })
 }
 
 // addHistories reads the failover logs of some vbuckets on each node. A log that can't be read is empty.
-func (l *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
+func (p *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 	read, silent := engineconn.Each(slices.Sorted(maps.Keys(needed)), func(node string) ([]workercmd.History, error) {
-		return l.readHistories(ctx, node, needed[node])
+		return p.readHistories(ctx, node, needed[node])
 	})
-	maps.Copy(l.silent, silent)
+	maps.Copy(p.silent, silent)
 	for node, vbs := range needed {
 		for i, vb := range vbs {
 			key := insync.Key{VB: vb, Node: node}
-			if l.histories[key] = []kv.FailoverEntry{}; silent[node] == nil && read[node][i].Entries != nil {
-				l.addHistory(key, read[node][i])
+			if p.histories[key] = []kv.FailoverEntry{}; silent[node] == nil && read[node][i].Entries != nil {
+				p.addHistory(key, read[node][i])
 			}
 		}
 	}
@@ -66,23 +66,23 @@ func (l *poll) addHistories(ctx context.Context, needed map[string][]uint16) {
 
 // addHistory also updates the seqnos of an active copy: clients may have written to it while the nodes were queried, so that other copies seem to be
 // ahead.
-func (l *poll) addHistory(key insync.Key, history workercmd.History) {
-	own := l.answers[key.Node]
-	is := own.Copies[key.VB]
-	newBranch := is.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != is.UUID // for loads without an ID
+func (p *poll) addHistory(key insync.Key, history workercmd.History) {
+	own := p.answers[key.Node]
+	vbCopy := own.Copies[key.VB]
+	newBranch := vbCopy.State == mcbp.VBucketActive && len(history.Entries) > 0 && history.Entries[0].UUID != vbCopy.UUID // for incarnations without an ID
 	if history.Load != own.Load || newBranch {
-		l.silent[key.Node] = engineconn.ErrRestarted
+		p.silent[key.Node] = engineconn.ErrRestarted
 		return
 	}
-	if is.State == mcbp.VBucketActive && history.High > is.HighSeqno {
-		is.HighSeqno, is.Complete, is.HighPrepared = history.High, history.High, max(is.HighPrepared, history.HighPrepared)
-		if !slices.Contains(l.cloned, key.Node) {
+	if vbCopy.State == mcbp.VBucketActive && history.High > vbCopy.HighSeqno {
+		vbCopy.HighSeqno, vbCopy.Complete, vbCopy.HighPrepared = history.High, history.High, max(vbCopy.HighPrepared, history.HighPrepared)
+		if !slices.Contains(p.cloned, key.Node) {
 			own.Copies = maps.Clone(own.Copies)
-			l.answers[key.Node], l.cloned = own, append(l.cloned, key.Node)
+			p.answers[key.Node], p.cloned = own, append(p.cloned, key.Node)
 		}
-		own.Copies[key.VB] = is
+		own.Copies[key.VB] = vbCopy
 	}
-	l.histories[key] = l.promotions.Corrected(l.bucket, key.VB, history.Entries)
+	p.histories[key] = p.promotions.Corrected(p.bucket, key.VB, history.Entries)
 }
 
 // parallelHistories is how many failover logs a node is asked for at once.
@@ -99,7 +99,7 @@ func (r *run) readHistories(ctx context.Context, node string, vbs []uint16) ([]w
 			return err
 		}
 		history, err := ask[workercmd.History](ctx, r, node, workercmd.ReadHistory{VB: vbs[i]})
-		if unanswered(err) {
+		if isUnanswered(err) {
 			return err
 		}
 		if err == nil {

@@ -58,7 +58,7 @@ func (r *run) poll(ctx context.Context, nodes []string) *poll {
 	answers, failed := r.query(ctx, nodes)
 	r.note("query", failed)
 	r.note("query", r.recheck(ctx, answers))
-	r.noted(diverged.CountAsDead(ctx, r.Saver, r.doc, answers))
+	r.check(diverged.CountAsDead(ctx, r.Saver, r.doc, answers))
 	return r.pollOf(asked, answers)
 }
 
@@ -66,42 +66,42 @@ func (r *run) pollOf(asked time.Time, answers map[string]workercmd.Copies) *poll
 	return &poll{run: r, asked: asked, answers: answers, histories: map[insync.Key][]kv.FailoverEntry{}, silent: engineconn.Failed{}}
 }
 
-func (l *poll) answered(node string) bool { _, ok := l.answers[node]; return ok }
+func (p *poll) hasAnswered(node string) bool { _, ok := p.answers[node]; return ok }
 
 // tokenFor returns the token for commands that rely on a node's answer.
-func (l *poll) tokenFor(node string) workercmd.Token {
-	token := l.token
-	token.Load = l.answers[node].Load
+func (p *poll) tokenFor(node string) workercmd.Token {
+	token := p.token
+	token.Load = p.answers[node].Load
 	return token
 }
 
-func (l *poll) caseOf(vb uint16) Case {
-	c := Case{VB: vb, Chain: l.doc.Map[vb], Servers: l.doc.Servers, Unfenced: l.unfenced[vb], Copies: make(map[string]Copy, len(l.answers))}
-	if l.known != nil {
-		c.Gaps, c.Unsaved = l.known.Gaps(vb, c.Chain), l.unsaved
+func (p *poll) caseOf(vb uint16) Case {
+	c := Case{VB: vb, Chain: p.doc.Map[vb], Servers: p.doc.Servers, Unfenced: p.unfenced[vb], Copies: make(map[string]Copy, len(p.answers))}
+	if p.known != nil {
+		c.Gaps, c.Unsaved = p.known.Gaps(vb, c.Chain), p.unsaved
 	}
-	if l.doc.Target != nil {
-		c.FastForward = l.doc.Target[vb]
+	if p.doc.Target != nil {
+		c.FastForward = p.doc.Target[vb]
 	}
-	for node, answer := range l.answers {
-		if l.silent[node] != nil {
+	for node, answer := range p.answers {
+		if p.silent[node] != nil {
 			continue
 		}
-		key, is := insync.Key{VB: vb, Node: node}, answer.Copies[vb]
+		key, vbCopy := insync.Key{VB: vb, Node: node}, answer.Copies[vb]
 		own := Copy{
-			State: is.State, Topology: is.Topology, HighSeqno: is.HighSeqno, HighPrepared: is.LastDurable(), Visible: is.Visible, UUID: is.UUID,
-			Unfinished: is.Complete < is.HighSeqno, Complete: is.Complete, FailoverLog: l.histories[key],
-			Serves: answer.Admits && is.State == mcbp.VBucketActive,
+			State: vbCopy.State, Topology: vbCopy.Topology, HighSeqno: vbCopy.HighSeqno, HighPrepared: vbCopy.LastDurable(), Visible: vbCopy.Visible, UUID: vbCopy.UUID,
+			Unfinished: vbCopy.Complete < vbCopy.HighSeqno, Complete: vbCopy.Complete, FailoverLog: p.histories[key],
+			Serves: answer.Admits && vbCopy.State == mcbp.VBucketActive,
 		}
-		if l.known != nil {
-			own.Loaded, own.Unadmitted = l.known.Unadmitted(key)
+		if p.known != nil {
+			own.Loaded, own.Unadmitted = p.known.Unadmitted(key)
 		}
-		if own.Unadmitted && l.known.Lacks(vb, c.Chain, lists.Exclude(c.Chain, node)) == nil {
+		if own.Unadmitted && p.known.Lacks(vb, c.Chain, lists.Exclude(c.Chain, node)) == nil {
 			c.Replaceable = append(c.Replaceable, node)
 		}
 		c.Copies[node] = own
 	}
-	if len(c.Copies) < len(c.Servers) && l.canReplaceActive(c) {
+	if len(c.Copies) < len(c.Servers) && p.canReplaceActive(c) {
 		c.Unneeded = lists.Exclude(c.Servers, c.Chain...)
 	}
 	return c
@@ -110,12 +110,12 @@ func (l *poll) caseOf(vb uint16) Case {
 // canReplaceActive reports whether the active may have lost changes in a restart, but its replicas
 // are the best copies left. As in a failover, servers outside the chain then don't matter:
 // only a move could have made one of them active, and a move leaves a fast-forward chain.
-func (l *poll) canReplaceActive(c Case) bool {
-	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && l.known.ReplicasSuffice(c.VB, c.Chain)
+func (p *poll) canReplaceActive(c Case) bool {
+	return c.Gaps[c.Chain.Active()].Forgot && c.FastForward == nil && p.known.ReplicasSuffice(c.VB, c.Chain)
 }
 
-// unanswered reports whether a request failed because the node did not answer. A refusal is an answer.
-func unanswered(err error) bool {
+// isUnanswered reports whether a request failed because the node did not answer. A refusal is an answer.
+func isUnanswered(err error) bool {
 	var status mcbp.Status
 	var connecting *kv.ConnectError
 	return err != nil && (!errors.As(err, &status) || errors.As(err, &connecting))
@@ -126,19 +126,19 @@ func unanswered(err error) bool {
 func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []string) ([]store.ChainChange, error) {
 	run := r.begin(doc.Name)
 	run.doc = doc
-	l := run.poll(ctx, joining)
+	p := run.poll(ctx, joining)
 	if problems := run.result.Problems; len(problems) > 0 {
 		return nil, problems[0]
 	}
-	if !slices.ContainsFunc(joining, func(node string) bool { return len(l.answers[node].Copies) > 0 }) {
+	if !slices.ContainsFunc(joining, func(node string) bool { return len(p.answers[node].Copies) > 0 }) {
 		return nil, nil
 	}
 	// If an active does not answer, nothing is added to its chain. The next repair finds out whether that matters.
 	servers, _ := run.query(ctx, doc.Servers)
-	maps.Copy(l.answers, servers)
+	maps.Copy(p.answers, servers)
 	updated := make([]vbmap.Chain, len(doc.Map))
-	l.decideEach(ctx, func(vb uint16) (hold *Hold) {
-		updated[vb], hold = Readmit(ReadmitCase{Chain: doc.Map[vb], Joining: joining, Copies: l.caseOf(vb).Copies})
+	p.decideEach(ctx, func(vb uint16) (hold *Hold) {
+		updated[vb], hold = Readmit(ReadmitCase{Chain: doc.Map[vb], Joining: joining, Copies: p.caseOf(vb).Copies})
 		return hold
 	})
 	var changes []store.ChainChange
@@ -148,7 +148,7 @@ func (r *Repairer) Readmit(ctx context.Context, doc store.BucketDoc, joining []s
 		}
 	}
 	for _, node := range joining {
-		if err := l.silent[node]; err != nil {
+		if err := p.silent[node]; err != nil {
 			return nil, engineconn.NodesError("query", engineconn.Failed{node: err})
 		}
 	}
@@ -172,8 +172,8 @@ func Differences(wanted vbmap.Map, answers map[string]workercmd.Copies, leaving 
 			if i == 0 {
 				state = mcbp.VBucketActive
 			}
-			if is := answers[node].Copies[uint16(vb)].State; is != state {
-				problems = append(problems, fmt.Sprintf("vb %d on %s is %v, not %v", vb, node, is, state))
+			if vBucketState := answers[node].Copies[uint16(vb)].State; vBucketState != state {
+				problems = append(problems, fmt.Sprintf("vb %d on %s is %v, not %v", vb, node, vBucketState, state))
 			}
 			if from := answers[node].Streams[uint16(vb)]; i > 0 && from != chain.Active() {
 				problems = append(problems, fmt.Sprintf("vb %d on %s streams from %q, not %q", vb, node, from, chain.Active()))

@@ -18,13 +18,13 @@ import (
 // silentOnHistory answers the query, but freezes before the first failover log. The replicas on n2 seem to be ahead of n1.
 func silentOnHistory(silent string, asked *atomic.Int32) askWorkers {
 	return func(node string, c workercmd.Command) (any, error) {
-		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
+		vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 100, Complete: 100, UUID: 1}
 		if node == "n2" {
-			is = workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 105, Complete: 105, UUID: 1}
+			vbCopy = workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 105, Complete: 105, UUID: 1}
 		}
 		switch _, history := c.(workercmd.ReadHistory); {
 		case !history:
-			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is, 1: is, 2: is}}, nil
+			return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: vbCopy, 1: vbCopy, 2: vbCopy}}, nil
 		case node == silent:
 			asked.Add(1)
 			return nil, context.DeadlineExceeded
@@ -38,8 +38,8 @@ func TestANodeThatFreezesBetweenTwoQueriesIsAskedOnce(t *testing.T) {
 		var asked atomic.Int32
 		chain := vbmap.Chain{"n1", "n2"}
 		r := begun(silentOnHistory(silent, &asked), chain, chain, chain)
-		l := r.poll(t.Context(), r.ready)
-		for _, d := range l.decideAll(t.Context()) {
+		p := r.poll(t.Context(), r.ready)
+		for _, d := range p.decideAll(t.Context()) {
 			assert.Equal(t, &Hold{Why: NoAnswer, Nodes: []string{silent}}, d.Hold)
 		}
 		assert.EqualValues(t, 1, asked.Load())
@@ -85,10 +85,10 @@ func TestDurableWritesThatAReplicaHasNotConfirmedAreNotRolledBack(t *testing.T) 
 // The tracker keeps the answers, and other goroutines read them there.
 func TestReadingAHistoryLeavesTheAnswersUnchanged(t *testing.T) {
 	r := begun(silentOnHistory("", nil), vbmap.Chain{"n1", "n2"})
-	l := r.poll(t.Context(), r.ready)
-	shared := l.answers["n1"].Copies
-	l.decideAll(t.Context())
-	assert.EqualValues(t, 105, l.answers["n1"].Copies[0].HighSeqno)
+	p := r.poll(t.Context(), r.ready)
+	shared := p.answers["n1"].Copies
+	p.decideAll(t.Context())
+	assert.EqualValues(t, 105, p.answers["n1"].Copies[0].HighSeqno)
 	assert.EqualValues(t, 100, shared[0].HighSeqno)
 }
 
@@ -98,11 +98,11 @@ func TestAHistoryFromAfterACrashIsNotMixedWithTheCopyFromBefore(t *testing.T) {
 		if _, history := c.(workercmd.ReadHistory); history {
 			return workercmd.History{Entries: []kv.FailoverEntry{{UUID: 1}}}, nil
 		}
-		is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 110, Complete: 110, UUID: 2}
+		vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 110, Complete: 110, UUID: 2}
 		if node == "n2" {
-			is = workercmd.Copy{State: mcbp.VBucketDead, HighSeqno: 105, Complete: 105, UUID: 1}
+			vbCopy = workercmd.Copy{State: mcbp.VBucketDead, HighSeqno: 105, Complete: 105, UUID: 1}
 		}
-		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: is}}, nil
+		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: vbCopy}}, nil
 	}, vbmap.Chain{"n1", vbmap.Undefined})
 	r.doc.Servers, r.ready = []string{"n1", "n2"}, []string{"n1", "n2"}
 	decision := r.poll(t.Context(), r.ready).decideAll(t.Context())[0]

@@ -17,7 +17,7 @@ import (
 
 // A node that is failed over may still be alive. Cutting it off at once would lose its last plain writes. Durable writes would survive, because the
 // new active commits them again. But the old active's own commits would be at seqnos that no other node has, and would look like lost writes
-// forever. So the node first stops taking stores, and its replicas get a moment to catch up. It still serves deletes and touches, which may then be lost,
+// forever. So the node first stops taking writes, and its replicas get a moment to catch up. It still serves deletes and touches, which may then be lost,
 // like the writes of a node that is cut off.
 
 // findSlow finds the nodes that must not be quiesced. A slow node might block clients without confirming that it has, and would then stop serving
@@ -38,7 +38,7 @@ func (f *failover) quiesce(ctx context.Context) {
 		var progress catchUp
 		block, err := f.Workers.Quiesce(ctx, f.bucket, node, func(ctx context.Context, actives map[uint16]kv.VBucketInfo) bool {
 			others := f.queryWithin(ctx, stallTimeout, f.ready)
-			return progress.done(time.Now(), lacking(f.doc.Map, node, actives, others))
+			return progress.isDone(time.Now(), countUnreplicated(f.doc.Map, node, actives, others))
 		})
 		if block != nil {
 			err = nil // comparing the copies will show whether everything has arrived
@@ -67,13 +67,13 @@ func (f *failover) admit(ctx context.Context) {
 	}
 }
 
-// lacking counts the changes to a node's active vbuckets that no replica has yet, plus one for each vbucket with an undecided
+// countUnreplicated counts the changes to a node's active vbuckets that no replica has yet, plus one for each vbucket with an undecided
 // durable write. Replicas that do not stream from the node get nothing more, and are not waited for.
-func lacking(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies) (count uint64) {
+func countUnreplicated(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, others map[string]workercmd.Copies) (count uint64) {
 	for i, chain := range chains {
 		vb := uint16(i)
-		is := actives[vb]
-		if chain.Active() != node || is.State != mcbp.VBucketActive {
+		info := actives[vb]
+		if chain.Active() != node || info.State != mcbp.VBucketActive {
 			continue
 		}
 		fed, arrived := false, uint64(0)
@@ -85,17 +85,17 @@ func lacking(chains vbmap.Map, node string, actives map[uint16]kv.VBucketInfo, o
 		if !fed {
 			continue
 		}
-		count += is.HighSeqno - min(is.HighSeqno, arrived)
-		if undecided(is) {
+		count += info.HighSeqno - min(info.HighSeqno, arrived)
+		if hasUndecidedWrites(info) {
 			count++
 		}
 	}
 	return count
 }
 
-// undecided reports whether an active may still commit a durable write. A write that has to be on disk does not count as prepared
+// hasUndecidedWrites reports whether an active may still commit a durable write. A write that has to be on disk does not count as prepared
 // until it is there. Ephemeral buckets have nothing on disk.
-func undecided(active kv.VBucketInfo) bool {
+func hasUndecidedWrites(active kv.VBucketInfo) bool {
 	durable := active.HighPreparedSeqno > 0
 	return active.HighPreparedSeqno > active.HighCompletedSeqno ||
 		durable && active.PersistedSeqno > 0 && active.PersistedSeqno < active.HighSeqno
@@ -110,8 +110,8 @@ type catchUp struct {
 	since time.Time
 }
 
-// done reports whether there is nothing more to wait for.
-func (c *catchUp) done(now time.Time, lacking uint64) bool {
+// isDone reports whether there is nothing more to wait for.
+func (c *catchUp) isDone(now time.Time, lacking uint64) bool {
 	if c.since.IsZero() || lacking < c.least {
 		c.least, c.since = lacking, now
 	}

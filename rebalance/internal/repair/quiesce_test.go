@@ -44,7 +44,7 @@ func TestQuiescingCountsTheChangesThatNoReplicaHas(t *testing.T) {
 				}
 			}
 			chains := vbmap.Map{{"n1", "n2"}, {"n0", "n1", "n2"}}
-			assert.Equal(t, test.want, lacking(chains, "n0", map[uint16]kv.VBucketInfo{1: test.active}, others))
+			assert.Equal(t, test.want, countUnreplicated(chains, "n0", map[uint16]kv.VBucketInfo{1: test.active}, others))
 		})
 	}
 }
@@ -52,9 +52,9 @@ func TestQuiescingCountsTheChangesThatNoReplicaHas(t *testing.T) {
 func TestQuiescingWaitsOnlyWhileReplicasMakeProgress(t *testing.T) {
 	start := time.Unix(0, 0)
 	var a catchUp
-	assert.False(t, a.done(start, 10))
-	assert.False(t, a.done(start.Add(stallTimeout-1), 9))
-	assert.False(t, a.done(start.Add(2*stallTimeout-2), 9))
-	assert.True(t, a.done(start.Add(2*stallTimeout-1), 9), "nothing has come for too long")
-	assert.True(t, a.done(start.Add(2*stallTimeout-1), 0), "all is there")
+	assert.False(t, a.isDone(start, 10))
+	assert.False(t, a.isDone(start.Add(stallTimeout-1), 9))
+	assert.False(t, a.isDone(start.Add(2*stallTimeout-2), 9))
+	assert.True(t, a.isDone(start.Add(2*stallTimeout-1), 9), "nothing has come for too long")
+	assert.True(t, a.isDone(start.Add(2*stallTimeout-1), 0), "all is there")
 }

@@ -19,8 +19,8 @@ import (
 func TestAReplicaStaysInSyncIfItsActiveDiesDuringAPoll(t *testing.T) {
 	polls := map[string]func(context.Context, *run) error{
 		"repair": func(ctx context.Context, r *run) error {
-			l := r.poll(ctx, r.ready)
-			return r.observe(ctx, l.asked, l.answers)
+			p := r.poll(ctx, r.ready)
+			return r.observe(ctx, p.asked, p.answers)
 		},
 		"confirmation": func(ctx context.Context, r *run) error {
 			r.confirm(ctx, r.ready, time.Minute, true)
@@ -44,15 +44,15 @@ func TestAReplicaStaysInSyncIfItsActiveDiesDuringAPoll(t *testing.T) {
 				chain, wanted := vbmap.Chain{"n1", "n2"}, map[uint16]string{0: "n1"}
 				streams, asked := wanted, 0
 				r := begun(func(node string, _ workercmd.Command) (answer any, err error) {
-					is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1}
+					vbCopy := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 100, Complete: 100, Persisted: 100, UUID: 1}
 					if node == "n2" {
-						return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}, Wanted: wanted, Streams: streams}, nil
+						return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Wanted: wanted, Streams: streams}, nil
 					}
 					if asked++; asked > 2 {
 						err = c.afterwards()
 					}
-					is.State, is.Topology = mcbp.VBucketActive, [][]string{chain}
-					return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}, err
+					vbCopy.State, vbCopy.Topology = mcbp.VBucketActive, [][]string{chain}
+					return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}}, err
 				}, chain)
 				require.NoError(t, poll(t.Context(), r))
 				require.Equal(t, 1, asked, "%s: one query is enough while the stream is up", name)

@@ -153,7 +153,7 @@ func (r *Repairer) Moved(ctx context.Context, bucket string, changes ...store.Ch
 
 // The following methods use the results of the last polls, and query no node.
 
-// Safety returns what is known about the copies on the nodes that are up.
+// Safety returns the known state of the copies on the nodes that are up.
 func (r *Repairer) Safety(ctx context.Context, doc store.BucketDoc, up func(node string) bool) (s insync.Safety, err error) {
 	err = r.peek(ctx, doc, func(t *insync.Tracker) { s = t.Safety(r.now(), doc.Map, up) })
 	return s, err

@@ -19,24 +19,24 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// keptGaps are the gap records in the store, by bucket.
-type keptGaps struct {
+// storedGaps are the gap records in the store, by bucket.
+type storedGaps struct {
 	currentMaps
 	of map[string]string
 }
 
-func (k keptGaps) Gaps(_ context.Context, bucket string) ([]byte, error) {
-	if text, ok := k.of[bucket]; ok {
+func (g storedGaps) Gaps(_ context.Context, bucket string) ([]byte, error) {
+	if text, ok := g.of[bucket]; ok {
 		return []byte(text), nil
 	}
 	return nil, nil
 }
 
-func (k keptGaps) KeepGaps(_ context.Context, bucket string, value []byte) error {
+func (g storedGaps) KeepGaps(_ context.Context, bucket string, value []byte) error {
 	if value == nil {
-		delete(k.of, bucket)
+		delete(g.of, bucket)
 	} else {
-		k.of[bucket] = string(value)
+		g.of[bucket] = string(value)
 	}
 	return nil
 }
@@ -47,7 +47,7 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 	for _, text := range []string{"", "{", "null", `{"schema":1,"uuid":"u","gaps":[{"vbuckets":[[0,70000]]}]}`} {
 		t.Run(text, func(t *testing.T) {
 			var log bytes.Buffer
-			maps := keptGaps{of: map[string]string{"orders": text}}
+			maps := storedGaps{of: map[string]string{"orders": text}}
 			r := New(Env{Workers: askWorkers(nil), Maps: maps, Log: slog.New(slog.NewTextHandler(&log, nil))})
 			down := func(string) bool { return true }
 			losses, err := r.KnownLosses(t.Context(), doc, []string{"n1"}, down)
@@ -58,10 +58,10 @@ func TestUnreadableGapsBlockNothing(t *testing.T) {
 
 			run := r.begin("orders")
 			run.doc = doc
-			is := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
-			answers := map[string]workercmd.Copies{"n1": {Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}}
-			is.State = mcbp.VBucketReplica
-			answers["n2"] = workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}, Streams: map[uint16]string{0: "n1"}}
+			vbCopy := workercmd.Copy{State: mcbp.VBucketActive, HighSeqno: 9, Complete: 9, Persisted: 9}
+			answers := map[string]workercmd.Copies{"n1": {Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}}}
+			vbCopy.State = mcbp.VBucketReplica
+			answers["n2"] = workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}, Streams: map[uint16]string{0: "n1"}}
 			require.NoError(t, run.observe(t.Context(), time.Now(), answers))
 			assert.Empty(t, run.known.Gaps(0, doc.Map[0]), "n2 has what n1 has, which serves")
 			_, err = insync.Load(doc, []byte(maps.of["orders"]))
@@ -77,16 +77,16 @@ func TestALossIsReportedForAWeekOrUntilItIsAcknowledged(t *testing.T) {
 	doc := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}
 	found := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	const week = 7 * 24 * time.Hour
-	maps := keptGaps{of: map[string]string{}}
+	maps := storedGaps{of: map[string]string{}}
 	managerAfter := func(age time.Duration) *Repairer {
 		r := New(Env{Maps: maps})
 		r.now = func() time.Time { return found.Add(age) }
 		return r
 	}
 	reportedAfter := func(age time.Duration) []cluster.PossibleLoss {
-		is, err := managerAfter(age).Safety(t.Context(), doc, func(string) bool { return true })
+		safety, err := managerAfter(age).Safety(t.Context(), doc, func(string) bool { return true })
 		require.NoError(t, err)
-		return is.Losses
+		return safety.Losses
 	}
 	require.NoError(t, managerAfter(0).track(t.Context(), doc, func(t *insync.Tracker) { t.Lose(cluster.PossibleLoss{Found: found}, 0) }))
 	assert.Len(t, reportedAfter(week), 1)
@@ -100,7 +100,7 @@ func TestALossIsReportedForAWeekOrUntilItIsAcknowledged(t *testing.T) {
 
 // storedMaps has one bucket and its record.
 type storedMaps struct {
-	keptGaps
+	storedGaps
 	claimed claimedMaps
 }
 
@@ -112,18 +112,18 @@ func (m storedMaps) Get(context.Context, string) (store.BucketDoc, error) { retu
 func TestADismissedReplicaIsAVoterBeforeItsStreamIsResumed(t *testing.T) {
 	chain := vbmap.Chain{"n1", "n2", "n3"}
 	maps := storedMaps{
-		keptGaps{of: map[string]string{"orders": `{"uuid":"u","voters_epoch":6,"gaps":[{"node":"n3","fenced":true,"vbuckets":[[0,0]]}]}`}},
+		storedGaps{of: map[string]string{"orders": `{"uuid":"u","voters_epoch":6,"gaps":[{"node":"n3","fenced":true,"vbuckets":[[0,0]]}]}`}},
 		claimedMaps{doc: store.BucketDoc{Name: "orders", UUID: "u", Epoch: 6, Map: vbmap.Map{chain}, Servers: chain}},
 	}
 	var atOpening string
 	r := New(Env{Maps: maps, Workers: askWorkers(func(node string, c workercmd.Command) (any, error) {
-		is := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 9, Complete: 9, UUID: 1}
+		vbCopy := workercmd.Copy{State: mcbp.VBucketReplica, HighSeqno: 9, Complete: 9, UUID: 1}
 		if _, opens := c.(workercmd.OpenStreams); opens && node == "n3" {
 			atOpening = maps.of["orders"]
 		} else if node == "n1" {
-			is.State, is.Topology = mcbp.VBucketActive, [][]string{chain}
+			vbCopy.State, vbCopy.Topology = mcbp.VBucketActive, [][]string{chain}
 		}
-		return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: is}}, nil
+		return workercmd.Copies{Admits: true, Copies: map[uint16]workercmd.Copy{0: vbCopy}}, nil
 	})})
 	require.Empty(t, r.Resume(t.Context(), "orders").Problems)
 	assert.Contains(t, atOpening, `"node":"n3"`)
@@ -147,14 +147,14 @@ func (s fullStore) KeepGaps(ctx context.Context, bucket string, value []byte) er
 
 func TestAFailedWriteKeepsThePollsAndIsRepeated(t *testing.T) {
 	doc, full := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}, Servers: []string{"n1"}}, true
-	maps := fullStore{storedMaps{keptGaps{of: map[string]string{}}, claimedMaps{doc: doc}}, &full}
+	maps := fullStore{storedMaps{storedGaps{of: map[string]string{}}, claimedMaps{doc: doc}}, &full}
 	r := New(Env{Maps: maps, Workers: askWorkers(func(string, workercmd.Command) (any, error) {
 		return workercmd.Copies{Copies: map[uint16]workercmd.Copy{0: {State: mcbp.VBucketActive, HighSeqno: 9}}}, nil
 	})})
 	require.ErrorIs(t, r.Watch(t.Context(), doc), errFull)
-	is, err := r.Safety(t.Context(), doc, func(string) bool { return true })
+	safety, err := r.Safety(t.Context(), doc, func(string) bool { return true })
 	require.NoError(t, err)
-	assert.Equal(t, 1, is.Dead, "n1 refuses clients")
+	assert.Equal(t, 1, safety.Dead, "n1 refuses clients")
 
 	unchanged := func(*insync.Tracker) {}
 	require.ErrorIs(t, r.track(t.Context(), doc, unchanged), errFull, "nothing may rely on facts that aren't stored")
@@ -165,14 +165,14 @@ func TestAFailedWriteKeepsThePollsAndIsRepeated(t *testing.T) {
 
 func TestALossIsStillReportedIfItsAcknowledgementFails(t *testing.T) {
 	doc, full := store.BucketDoc{Name: "orders", UUID: "u", Map: vbmap.Map{{"n1"}}}, false
-	r := New(Env{Maps: fullStore{storedMaps{keptGaps: keptGaps{of: map[string]string{}}}, &full}})
+	r := New(Env{Maps: fullStore{storedMaps{storedGaps: storedGaps{of: map[string]string{}}}, &full}})
 	require.NoError(t, r.Lose(t.Context(), doc, cluster.PossibleLoss{VBuckets: []uint16{0}}))
 	full = true
 	_, err := r.AcknowledgeLosses(t.Context(), doc)
 	require.ErrorIs(t, err, errFull)
-	is, err := r.Safety(t.Context(), doc, func(string) bool { return true })
+	safety, err := r.Safety(t.Context(), doc, func(string) bool { return true })
 	require.NoError(t, err)
-	assert.Len(t, is.Losses, 1)
+	assert.Len(t, safety.Losses, 1)
 }
 
 // Otherwise, after the wall clock has jumped back, old polls would prove that replicas keep up.

@@ -36,7 +36,7 @@ type Workers interface {
 	// Stop stops that worker and closes its connections. It does not contact the node.
 	Stop(ctx context.Context, bucket, node string) error
 	// Renew replaces the worker of a bucket on a node that does not answer. All streams into the node end, and the new worker has
-	// none. Renew returns what the node had confirmed by then.
+	// none. Renew returns the seqnos that the node had confirmed by then.
 	Renew(ctx context.Context, bucket, node string) (workercmd.Confirmed, error)
 	// Heard reports whether a node that does not answer may still serve clients, because others still hear from its engine.
 	Heard(node string) bool
@@ -144,7 +144,7 @@ type run struct {
 	checking bool
 	// reinstating means that the run has had its one extra round for reinstating excluded replicas. The rest wait for the next run.
 	reinstating bool
-	// admitted means that the run has let clients in on a node.
+	// admitted means that the run has admitted clients on a node.
 	admitted bool
 	options  Options
 	// known is a copy of the tracker, as of the last poll. Decisions are based on it.
@@ -158,12 +158,12 @@ func (r *Repairer) begin(bucket string) *run {
 	}
 }
 
-func (r *run) failed(err error) { r.result.Problems = append(r.result.Problems, err) }
+func (r *run) recordFailure(err error) { r.result.Problems = append(r.result.Problems, err) }
 
-// noted records an error as a problem, and reports whether there was none.
-func (r *run) noted(err error) bool {
+// check records an error as a problem, and reports whether there was none.
+func (r *run) check(err error) bool {
 	if err != nil {
-		r.failed(err)
+		r.recordFailure(err)
 	}
 	return err == nil
 }
@@ -173,14 +173,14 @@ func (r *run) log(part string) *slog.Logger {
 }
 
 // note records the nodes on which a step has failed, if there are any.
-func (r *run) note(doing string, failed engineconn.Failed) {
-	r.noted(engineconn.NodesError(doing, failed))
+func (r *run) note(activity string, failed engineconn.Failed) {
+	r.check(engineconn.NodesError(activity, failed))
 }
 
 // each calls f for all nodes at once, and records the failures. done is sorted.
-func (r *run) each(nodes []string, doing string, f func(node string) error) (done []string, failed engineconn.Failed) {
+func (r *run) each(nodes []string, activity string, f func(node string) error) (done []string, failed engineconn.Failed) {
 	succeeded, failed := engineconn.Each(nodes, func(node string) (any, error) { return nil, f(node) })
-	r.note(doing, failed)
+	r.note(activity, failed)
 	return slices.Sorted(maps.Keys(succeeded)), failed
 }
 
@@ -191,8 +191,8 @@ func (r *run) send(ctx context.Context, timeout time.Duration, node string, c wo
 }
 
 // sendAll runs the same command on all nodes at once, and records the failures.
-func (r *run) sendAll(ctx context.Context, timeout time.Duration, nodes []string, doing string, c workercmd.Command) (done []string, failed engineconn.Failed) {
-	return r.each(nodes, doing, func(node string) error { return r.send(ctx, timeout, node, c) })
+func (r *run) sendAll(ctx context.Context, timeout time.Duration, nodes []string, activity string, c workercmd.Command) (done []string, failed engineconn.Failed) {
+	return r.each(nodes, activity, func(node string) error { return r.send(ctx, timeout, node, c) })
 }
 
 // ask runs a command on a node's worker within the query timeout, and returns the answer.

@@ -9,8 +9,8 @@ import (
 )
 
 // reservations keep repairs from deleting the old copies of nodes that join a bucket, so that moves
-// can continue from those copies. They apply to every run, because a run may be under way when a
-// node joins. They are not stored: without them, the copies are only built anew.
+// can continue from those copies. They apply to every run, because a run may be in progress when a
+// node joins. They are not stored: without them, the copies are only built from scratch.
 type reservations struct {
 	mu       sync.Mutex
 	byBucket map[string]reservation

@@ -19,7 +19,7 @@ import (
 
 // appendTail appends the part of a copy that its active lacks, unless clients could read none of it.
 func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.Tail {
-	tail := workercmd.Tail{VB: vb, UUID: c.UUID, From: fork(active, c), To: c.HighSeqno}
+	tail := workercmd.Tail{VB: vb, UUID: c.UUID, From: forkSeqno(active, c), To: c.HighSeqno}
 	if c.Visible > 0 {
 		tail.To = min(tail.To, c.Visible)
 	}
@@ -30,44 +30,44 @@ func appendTail(tails []workercmd.Tail, vb uint16, active, c Copy) []workercmd.T
 }
 
 // saveDiscarded saves the copies that some decisions would discard. If it reports true, the poll or the decisions are out of date.
-func (l *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
+func (p *poll) saveDiscarded(ctx context.Context, decisions []Decision) (saved bool, err error) {
 	tails := map[string][]workercmd.Tail{}
 	for _, d := range decisions {
 		for _, node := range d.Discarded {
-			copies := l.caseOf(d.VB).Copies
+			copies := p.caseOf(d.VB).Copies
 			tails[node] = appendTail(tails[node], d.VB, copies[d.Chain.Active()], copies[node])
 		}
 	}
 	for _, node := range slices.Sorted(maps.Keys(tails)) {
-		did, err := l.save(ctx, node, tails[node])
-		switch agreed := slices.Contains(l.options.Discard, node); {
-		case errors.Is(err, diverged.ErrCannotSave) && (!agreed || !l.options.MustSave): // the report lists the changes all the same
-			l.log("janitor").Warn("diverged_changes_not_saved", "node", node, "err", err)
+		did, err := p.save(ctx, node, tails[node])
+		switch agreed := slices.Contains(p.options.Discard, node); {
+		case errors.Is(err, diverged.ErrCannotSave) && (!agreed || !p.options.MustSave): // the report lists the changes all the same
+			p.log("janitor").Warn("diverged_changes_not_saved", "node", node, "err", err)
 		case err != nil && agreed:
 			return false, err
 		case err != nil: // the clients of the node's other vbuckets are waiting
-			l.failed(err)
-			l.unsaved, did = append(l.unsaved, node), true
+			p.recordFailure(err)
+			p.unsaved, did = append(p.unsaved, node), true
 		}
 		saved = saved || did
 	}
 	return saved, nil
 }
 
-func (l *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (saved bool, err error) {
-	answer := l.answers[node]
+func (p *poll) save(ctx context.Context, node string, tails []workercmd.Tail) (saved bool, err error) {
+	answer := p.answers[node]
 	setState := func(ctx context.Context, tails []workercmd.Tail, state mcbp.VBucketState) error {
-		command := workercmd.ApplyStates{Token: l.tokenFor(node), Retain: map[uint16]string{}}
+		command := workercmd.ApplyStates{Token: p.tokenFor(node), Retain: map[uint16]string{}}
 		maps.Copy(command.Retain, answer.Streams)
 		maps.Copy(command.Retain, answer.Wanted)
 		for _, tail := range tails {
 			delete(command.Retain, tail.VB)
 			command.States = append(command.States, workercmd.CopyState{VB: tail.VB, State: state})
 		}
-		return l.send(ctx, l.Limits.Apply, node, command)
+		return p.send(ctx, p.Limits.Apply, node, command)
 	}
-	if saved, err = diverged.Save(ctx, l.Saver, l.doc, diverged.Node{Name: node, Copies: answer.Copies, SetState: setState}, tails); err != nil {
-		return false, fmt.Errorf("the changes that only %s has in %q can't be saved: %w", node, l.bucket, err)
+	if saved, err = diverged.Save(ctx, p.Saver, p.doc, diverged.Node{Name: node, Copies: answer.Copies, SetState: setState}, tails); err != nil {
+		return false, fmt.Errorf("the changes that only %s has in %q can't be saved: %w", node, p.bucket, err)
 	}
 	return saved, nil
 }
@@ -85,34 +85,34 @@ func (r *Repairer) Save(ctx context.Context, doc store.BucketDoc, node string) e
 	_ = run.start(ctx, []string{node})
 	run.prepare(ctx, []string{node})
 	defer run.release(ctx)
-	l := run.poll(ctx, lists.Union(run.doc.Servers, []string{node}))
+	p := run.poll(ctx, lists.Union(run.doc.Servers, []string{node}))
 	if problems := run.result.Problems; len(problems) > 0 {
 		return problems[0]
 	}
 	differs := make([]bool, len(run.doc.Map))
-	l.decideEach(ctx, func(vb uint16) *Hold {
-		copies, active := l.caseOf(vb).Copies, run.doc.Map[vb].Active()
-		is := contains(copies[active], copies[node])
-		if differs[vb] = is != yes; is != unread {
+	p.decideEach(ctx, func(vb uint16) *Hold {
+		copies, active := p.caseOf(vb).Copies, run.doc.Map[vb].Active()
+		verdict := contains(copies[active], copies[node])
+		if differs[vb] = verdict != yes; verdict != unread {
 			return nil
 		}
 		return &Hold{Why: HistoryNeeded, Nodes: []string{active, node}}
 	})
-	if len(l.silent) > 0 {
-		return engineconn.NodesError("query", l.silent)
+	if len(p.silent) > 0 {
+		return engineconn.NodesError("query", p.silent)
 	}
 	var tails []workercmd.Tail
 	for vb, chain := range run.doc.Map {
 		if !differs[vb] {
 			continue
 		}
-		copies := l.caseOf(uint16(vb)).Copies
+		copies := p.caseOf(uint16(vb)).Copies
 		active := copies[chain.Active()]
 		if active.State != mcbp.VBucketActive {
 			return fmt.Errorf("vb %d of %q has no active to compare the copy on %s with", vb, doc.Name, node)
 		}
 		tails = appendTail(tails, uint16(vb), active, copies[node])
 	}
-	_, err := l.save(ctx, node, tails)
+	_, err := p.save(ctx, node, tails)
 	return err
 }

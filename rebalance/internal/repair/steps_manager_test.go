@@ -50,8 +50,8 @@ type manager struct {
 
 func (m *manager) health() *health {
 	if m.lastHealth.Load() == nil {
-		is := m.send(theHealthCheck, command{}, true).health
-		m.lastHealth.Store(&is)
+		health := m.send(theHealthCheck, command{}, true).health
+		m.lastHealth.Store(&health)
 	}
 	return m.lastHealth.Load()
 }
@@ -97,10 +97,10 @@ func (m *manager) run(ctx context.Context) bool {
 func (m *manager) read() stored { return m.send(theStore, command{verb: "read bucket"}, true).store }
 
 func (m *manager) doc() store.BucketDoc {
-	is := m.read()
-	doc := store.BucketDoc{Name: "b", UUID: "u", VBuckets: 1, Epoch: is.epoch, Servers: listOf(is.servers), Map: vbmap.Map{listOf(is.chain)}}
-	if is.target != "" {
-		doc.Target = vbmap.Map{listOf(is.target)}
+	stored := m.read()
+	doc := store.BucketDoc{Name: "b", UUID: "u", VBuckets: 1, Epoch: stored.epoch, Servers: listOf(stored.servers), Map: vbmap.Map{listOf(stored.chain)}}
+	if stored.target != "" {
+		doc.Target = vbmap.Map{listOf(stored.target)}
 	}
 	return doc
 }
@@ -298,7 +298,7 @@ func changeOf(c workercmd.Command) command {
 	case workercmd.Prepare:
 		return command{verb: "prepare"}
 	case workercmd.EnableTraffic:
-		return command{verb: "admit", load: c.Load}
+		return command{verb: "admit", incarnation: c.Load}
 	case workercmd.EndStreams:
 		return command{verb: "end streams", nodes: textOf(c.Producers)}
 	case workercmd.OpenStreams:
@@ -312,7 +312,7 @@ func changeOf(c workercmd.Command) command {
 	case workercmd.DeleteCopy:
 		return command{verb: "delete"}
 	case workercmd.ApplyStates:
-		apply := command{verb: "apply", nodes: c.Retain[0], flag: len(c.Delete) > 0, load: c.Load}
+		apply := command{verb: "apply", nodes: c.Retain[0], flag: len(c.Delete) > 0, incarnation: c.Load}
 		for _, s := range c.States {
 			apply.state, apply.topology = s.State, topologyText(s.Topology)
 		}
@@ -333,7 +333,7 @@ func (a workers) query(node string, c workercmd.Command) (any, error) {
 		}
 		return workercmd.Seqnos{High: r.node.high()}, nil
 	case workercmd.ReadHistory:
-		history := workercmd.History{High: r.node.high(), HighPrepared: r.node.prepared(), Load: r.node.loadID()}
+		history := workercmd.History{High: r.node.high(), HighPrepared: r.node.preparedSeqno(), Load: r.node.incarnationID()}
 		for entry := range slices.Chunk([]byte(r.node.history), 2) {
 			history.Entries = append(history.Entries, kv.FailoverEntry{UUID: uint64(entry[0]), Seqno: uint64(entry[1])})
 		}
@@ -373,11 +373,11 @@ func (a workers) Quiesce(_ context.Context, _, node string, _ func(context.Conte
 	if r.status != succeeded || !r.flag {
 		return nil, errFailed
 	}
-	return &workercmd.Block{Load: r.node.loadID()}, nil
+	return &workercmd.Block{Load: r.node.incarnationID()}, nil
 }
 
 func (a workers) Admit(_ context.Context, _, node string, block workercmd.Block) error {
-	return a.m.step(node, command{verb: "admit", load: block.Load})
+	return a.m.step(node, command{verb: "admit", incarnation: block.Load})
 }
 
 func (a workers) Heard(node string) bool { return a.m.health()[node[0]-'a'].audible }

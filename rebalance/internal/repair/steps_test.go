@@ -35,12 +35,12 @@ var (
 	walks          = flag.Int("steps.walks", long.Choose(10, 20), "try this many random stories with up to five faults in each scene")
 )
 
-// scene is a cluster and the operation that it is about to run.
-type scene struct {
+// scenario is a cluster and the operation that it is about to run.
+type scenario struct {
 	name string
 	// chain is the vbucket's, and spare a node without a copy.
 	chain, spare string
-	// before are names of events that lead to the first state. first is the operation that is then under way, if any.
+	// before are names of events that lead to the first state. first is the operation that is then in progress, if any.
 	before []string
 	first  operation
 	// faults counts the faults that are already present.
@@ -49,52 +49,52 @@ type scene struct {
 	returns bool
 }
 
-func scenes() (all []scene) {
+func scenes() (all []scenario) {
 	for replicas := 1; replicas <= 3; replicas++ {
 		chain := nodeNames[:replicas+1]
 		last, stay := chain[replicas:], chain[:replicas]
-		add := func(name string, s scene) {
+		add := func(name string, s scenario) {
 			s.name, s.chain = fmt.Sprintf("%s/%d", name, replicas), chain
 			all = append(all, s)
 		}
-		add("failover", scene{})
-		add("failover of a replica", scene{before: []string{last + " is cut off"}, first: operation{"failover", last}})
-		add("failover of a live node", scene{first: operation{"failover", "a"}})
-		add("graceful failover", scene{first: operation{"graceful failover", "a"}})
-		add("takeover", scene{spare: "e", first: operation{"move", "e" + chain[1:]}})
-		add("new replica", scene{spare: "e", first: operation{"move", stay + "e"}})
-		add("rebuild", scene{spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"}})
+		add("failover", scenario{})
+		add("failover of a replica", scenario{before: []string{last + " is cut off"}, first: operation{"failover", last}})
+		add("failover of a live node", scenario{first: operation{"failover", "a"}})
+		add("graceful failover", scenario{first: operation{"graceful failover", "a"}})
+		add("takeover", scenario{spare: "e", first: operation{"move", "e" + chain[1:]}})
+		add("new replica", scenario{spare: "e", first: operation{"move", stay + "e"}})
+		add("rebuild", scenario{spare: "e", before: []string{last + " is cut off", "begin failover " + last}, first: operation{"move", stay + "e"}})
 		// Sets are for chains without a majority, so the write has to come first.
 		alone := []string{"all confirm a write"}
 		for _, node := range listOf(chain[(replicas+1)/2:]) {
 			alone = append(alone, node+" is cut off", "begin failover "+node)
 		}
 		rebuilt := (chain[:(replicas+1)/2] + "e--")[:replicas+1]
-		add("set", scene{spare: "e", before: alone, first: operation{"set", rebuilt}})
-		add("aborted set", scene{spare: "e", before: alone, first: operation{"aborted set", rebuilt}})
-		add("aborted move", scene{spare: "e", first: operation{"aborted move", "e" + chain[1:]}})
-		add("fewer replicas", scene{first: operation{"move", stay}})
+		add("set", scenario{spare: "e", before: alone, first: operation{"set", rebuilt}})
+		add("aborted set", scenario{spare: "e", before: alone, first: operation{"aborted set", rebuilt}})
+		add("aborted move", scenario{spare: "e", first: operation{"aborted move", "e" + chain[1:]}})
+		add("fewer replicas", scenario{first: operation{"move", stay}})
 
 		janitor, silence := operation{kind: "janitor"}, []string{"the manager can't reach b", "begin janitor", "time passes"}
-		add("silent replica", scene{faults: 1, before: silence, first: janitor})
-		add("silent successor", scene{faults: 2, before: append([]string{"graceful failover of a", "b: take over a is delayed"}, silence...), first: janitor})
-		add("replica that answers again", scene{before: []string{"the agent of b dies", "begin janitor", "time passes", "begin janitor", "all faults end"}, first: janitor})
-		add("new manager after a departure", scene{faults: 1, before: []string{
+		add("silent replica", scenario{faults: 1, before: silence, first: janitor})
+		add("silent successor", scenario{faults: 2, before: append([]string{"graceful failover of a", "b: take over a is delayed"}, silence...), first: janitor})
+		add("replica that answers again", scenario{before: []string{"the agent of b dies", "begin janitor", "time passes", "begin janitor", "all faults end"}, first: janitor})
+		add("new manager after a departure", scenario{faults: 1, before: []string{
 			last + " is cut off", "begin failover " + last, "a: apply active " + stay + "- is delayed", "another manager takes over", "time passes",
 		}})
 
-		add("crashed active", scene{before: crashAndTouch, first: janitor})
-		add("older files", scene{before: olderFilesFound, first: janitor})
+		add("crashed active", scenario{before: crashAndTouch, first: janitor})
+		add("older files", scenario{before: olderFilesFound, first: janitor})
 
 		diverged := []string{"a is cut off", "a diverges", "begin failover a", "all faults end"}
-		add("return of an active", scene{returns: true, before: diverged})
-		add("return by command", scene{returns: true, before: append(diverged, "a is added back by command")})
-		add("return after a rebuild", scene{spare: "e", first: operation{"move back", chain}, before: []string{
+		add("return of an active", scenario{returns: true, before: diverged})
+		add("return by command", scenario{returns: true, before: append(diverged, "a is added back by command")})
+		add("return after a rebuild", scenario{spare: "e", first: operation{"move back", chain}, before: []string{
 			"a is cut off", "begin failover a", "rebuild on e", "all faults end", "a is added back by command",
 		}})
-		add("return of a replica", scene{returns: true, before: []string{last + " is cut off", "begin failover " + last, "all faults end"}})
+		add("return of a replica", scenario{returns: true, before: []string{last + " is cut off", "begin failover " + last, "all faults end"}})
 	}
-	return append(all, scene{name: "takeover/0", chain: "a", spare: "e", first: operation{"move", "e"}})
+	return append(all, scenario{name: "takeover/0", chain: "a", spare: "e", first: operation{"move", "e"}})
 }
 
 // In each case a comes back without a durable write, and then takes a change with the same seqno. Older files can only be detected from seqnos that the manager or a replica has seen, and only until the engine restarts again. So the manager has noticed them before any further fault.
@@ -137,7 +137,7 @@ func (e event) String() string {
 
 type explorer struct {
 	*replayer
-	scene
+	scenario
 	// free lifts the restrictions of the search, which are:
 	//
 	//   - Concurrent commands take effect in the order of their nodes' names.
@@ -363,7 +363,7 @@ func (x *explorer) recoveries(s *state, try attempt) {
 		faulty := func(node rune) bool { n := s.node(string(node)); return !n.answers() || n.hangs }
 		try(strings.ContainsFunc(nodes, faulty), e, func(s *state) {
 			for _, node := range listOf(nodes) {
-				s.mend(node)
+				s.heal(node)
 			}
 			s.lost = ""
 		})
@@ -402,7 +402,7 @@ func (x *explorer) follow(t *testing.T, s *state, names ...string) {
 			s.kill("a")
 			a := s.node("a")
 			a.changes = a.changes[:1]
-			a.disk, a.up, a.load, a.loaded = a.vbucket, true, a.load+1, 1
+			a.disk, a.up, a.incarnation, a.loaded = a.vbucket, true, a.incarnation+1, 1
 		case "a is added back by command":
 			s.execute("a", command{verb: "demote", flag: true})
 			s.failedOver = ""
@@ -442,7 +442,7 @@ func (x *explorer) firstState(t *testing.T, left budget) state {
 	x.follow(t, &s, "time passes", "begin janitor")
 	x.follow(t, &s, x.before...)
 	s.left, s.lost = left, ""
-	s.faultFree = x.scene.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover" // the other scenes begin with a node that is or was in trouble
+	s.faultFree = x.scenario.faults == 0 && x.first.kind != "janitor" && x.first.kind != "failover" // the other scenes begin with a node that is or was in trouble
 	if x.first.kind != "" {
 		s.left.operations--
 		s = x.after(&s, event{}, func(s *state) { s.manager = x.begin(s.manager, x.first, &s.world) })
@@ -456,14 +456,14 @@ func (x *explorer) key(s *state) uint64 {
 	return maphash.Comparable(x.seed, plain) + s.manager.id
 }
 
-// passage is an event, and the state after it.
-type passage struct {
+// transition is an event, and the state after it.
+type transition struct {
 	event
 	after *state
 }
 
 // formatStory returns a story as text. It leaves out the steps that have gone well without changing anything.
-func formatStory(story []passage) string {
+func formatStory(story []transition) string {
 	var text strings.Builder
 	for i, p := range story {
 		if p.write != "" {
@@ -480,14 +480,14 @@ func formatStory(story []passage) string {
 func (x *explorer) search(t *testing.T, first *state) int {
 	t.Helper()
 	seen := map[uint64]uint8{} // the highest remaining number of operations seen in each state, plus 1
-	var story []passage
+	var story []transition
 	var visit func(e event, s *state)
 	visit = func(e event, s *state) {
 		key := x.key(s)
 		if seen[key] > s.left.operations {
 			return
 		}
-		seen[key], story = s.left.operations+1, append(story, passage{e, s})
+		seen[key], story = s.left.operations+1, append(story, transition{e, s})
 		if s.broken != "" {
 			t.Fatalf("%s: %s", s.broken, formatStory(story))
 		}
@@ -518,7 +518,7 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
-				x := &explorer{replayer: newReplayer(), scene: s}
+				x := &explorer{replayer: newReplayer(), scenario: s}
 				defer x.stop()
 				explore(t, x)
 			})
@@ -548,7 +548,7 @@ func inEachScene(t *testing.T, explore func(t *testing.T, x *explorer)) {
 //	go test -tags long ./test/explore -run TestMistakes -mistakes 99
 func TestBetweenAnyTwoSteps(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
-		first := x.firstState(t, budget{faults: max(uint8(*mostFaults), x.scene.faults) - x.scene.faults, writes: 1, touches: 1, operations: uint8(*mostOperations)})
+		first := x.firstState(t, budget{faults: max(uint8(*mostFaults), x.scenario.faults) - x.scenario.faults, writes: 1, touches: 1, operations: uint8(*mostOperations)})
 		states := x.search(t, &first)
 		t.Logf("%d states, %d points of the manager", states, x.computed)
 	})
@@ -557,25 +557,25 @@ func TestBetweenAnyTwoSteps(t *testing.T) {
 // The walks go beyond the search: they have more faults, writes and waits, and concurrent commands take effect in any order.
 func TestRandomStepsWithManyFaults(t *testing.T) {
 	inEachScene(t, func(t *testing.T, x *explorer) {
-		dice, first := seeds.Rand(), x.firstState(t, budget{faults: 5, writes: 4, touches: 1, waits: 3, operations: 255})
+		rng, first := seeds.Rand(), x.firstState(t, budget{faults: 5, writes: 4, touches: 1, waits: 3, operations: 255})
 		x.free = true
 		for range *walks {
-			var story []passage
+			var story []transition
 			for s := &first; len(story) < 300; {
 				var chosen event
 				var next func(*state)
 				total := 0
 				x.successors(s, func(e event, after func(*state)) {
 					weight := weightOf(e)
-					if total += weight; dice.IntN(total) < weight {
+					if total += weight; rng.IntN(total) < weight {
 						chosen, next = e, after
 					}
 				})
-				if writes := x.writes(s); len(writes) > 0 && dice.IntN(20) == 0 {
-					chosen.write = writes[dice.IntN(len(writes))]
+				if writes := x.writes(s); len(writes) > 0 && rng.IntN(20) == 0 {
+					chosen.write = writes[rng.IntN(len(writes))]
 				}
 				s = new(x.after(s, chosen, next))
-				if story = append(story, passage{chosen, s}); s.broken != "" {
+				if story = append(story, transition{chosen, s}); s.broken != "" {
 					t.Fatalf("%s: %s", s.broken, formatStory(story))
 				}
 			}
@@ -586,7 +586,7 @@ func TestRandomStepsWithManyFaults(t *testing.T) {
 // The failover blocks writes on a, and can't promote b. Meanwhile a is restarted, and loses a write that only b has now.
 func TestAFailoverAdmitsNoClientsToAnEngineThatHasRestarted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := &explorer{replayer: newReplayer(), scene: scene{chain: "ab", first: operation{"failover", "a"}}, free: true}
+		x := &explorer{replayer: newReplayer(), scenario: scenario{chain: "ab", first: operation{"failover", "a"}}, free: true}
 		defer x.stop()
 		s := x.firstState(t, budget{faults: 2, writes: 1, operations: 1})
 		s.acknowledge("ab")
@@ -606,7 +606,7 @@ func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T)
 	for _, chain := range []string{"ab", "abc", "abcd"} {
 		for _, before := range [][]string{crashAndTouch, olderFilesAndTouch, slices.Concat(olderFilesAndTouch, withoutB)} {
 			synctest.Test(t, func(t *testing.T) {
-				x := &explorer{replayer: newReplayer(), scene: scene{chain: chain, before: append(slices.Clone(before), "begin janitor")}}
+				x := &explorer{replayer: newReplayer(), scenario: scenario{chain: chain, before: append(slices.Clone(before), "begin janitor")}}
 				defer x.stop()
 				s := x.firstState(t, budget{})
 				s.replicate()
@@ -628,7 +628,7 @@ func TestOneJanitorRunRepairsAnActiveThatChangedBeforeItsAdmission(t *testing.T)
 // After its crash, a has its outdated active copy again. Each request of the janitor fails in turn.
 func TestTheJanitorAdmitsNoClientsToANodeThatItCouldNotCompare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		x := &explorer{replayer: newReplayer(), scene: scene{chain: "abc", returns: true, before: []string{
+		x := &explorer{replayer: newReplayer(), scenario: scenario{chain: "abc", returns: true, before: []string{
 			"a is cut off", "a diverges", "begin failover a", "all faults end", "a is added back by command",
 		}}}
 		defer x.stop()

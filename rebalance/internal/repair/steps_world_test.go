@@ -70,9 +70,11 @@ type vbucket struct {
 	topology, changes, history string
 }
 
-func (v vbucket) high() uint64     { return uint64(len(v.changes)) }
-func (v vbucket) uuid() uint64     { return uint64(v.history[0]) }
-func (v vbucket) prepared() uint64 { return uint64(strings.LastIndexFunc(v.changes, isDurable) + 1) }
+func (v vbucket) high() uint64 { return uint64(len(v.changes)) }
+func (v vbucket) uuid() uint64 { return uint64(v.history[0]) }
+func (v vbucket) preparedSeqno() uint64 {
+	return uint64(strings.LastIndexFunc(v.changes, isDurable) + 1)
+}
 
 // machine is an engine and its agent.
 type machine struct {
@@ -94,19 +96,19 @@ type machine struct {
 	late command
 	// handedOver means that the last message of a takeover is on its way to the engine.
 	handedOver bool
-	// load counts the engine's starts. loaded is the seqno that the copy had at the last one.
-	load, loaded uint8
+	// incarnation counts the engine's starts. loaded is the seqno that the copy had at the last one.
+	incarnation, loaded uint8
 }
 
 func (m *machine) reachable() bool { return m.agent && !m.far && !m.unheard }
 func (m *machine) answers() bool   { return m.up && m.reachable() }
 func (m *machine) serves() bool    { return m.up && m.admits && m.state == mcbp.VBucketActive }
 
-func (m *machine) loadID() string { return string(rune('0' + m.load)) }
+func (m *machine) incarnationID() string { return string(rune('0' + m.incarnation)) }
 
 func (m *machine) receive(changes string) {
 	m.changes = changes
-	m.confirmed = max(m.confirmed, m.prepared()+1)
+	m.confirmed = max(m.confirmed, m.preparedSeqno()+1)
 }
 
 // stored is the content of the manager's store.
@@ -299,8 +301,8 @@ func (w *world) kill(name string) {
 	n.vbucket, n.up, n.admits, n.late, n.handedOver = n.disk, false, false, command{}, false
 }
 
-// mend ends all faults of a node.
-func (w *world) mend(name string) {
+// heal ends all faults of a node.
+func (w *world) heal(name string) {
 	n := w.node(name)
 	if n.far, n.unheard, n.hangs, n.agent = false, false, false, true; n.up {
 		return
@@ -308,7 +310,7 @@ func (w *world) mend(name string) {
 	if n.up = true; n.state == mcbp.VBucketActive {
 		w.branch(n)
 	}
-	n.disk, n.load, n.loaded = n.vbucket, n.load+1, uint8(n.high())
+	n.disk, n.incarnation, n.loaded = n.vbucket, n.incarnation+1, uint8(n.high())
 }
 
 // stopWorker ends the streams into a node, and makes its agent forget them.
@@ -345,9 +347,9 @@ type command struct {
 	nodes, topology string
 	from, to        uint64
 	flag            bool
-	// load is the one that the command names, if any.
-	load  string
-	value unique.Handle[string]
+	// incarnation is the one that the command names, if any.
+	incarnation string
+	value       unique.Handle[string]
 }
 
 func (c command) String() string {
@@ -405,7 +407,7 @@ func (w *world) execute(to string, c command) reply {
 	case "query":
 		return reply{node: machine{
 			vbucket: n.vbucket, disk: vbucket{changes: n.disk.changes}, admits: n.admits, wanted: n.wanted, live: n.live, carried: n.carried,
-			load: n.load, loaded: n.loaded,
+			incarnation: n.incarnation, loaded: n.loaded,
 		}}
 	case "read backfill":
 		return reply{flag: w.receives(c.nodes, to)}
@@ -414,7 +416,7 @@ func (w *world) execute(to string, c command) reply {
 	default:
 		w.arrive(to) // a worker keeps the order of commands
 	}
-	if ofMove := c.verb == "set" || c.verb == "delete"; ofMove && !n.admits || c.load != "" && c.load != n.loadID() {
+	if ofMove := c.verb == "set" || c.verb == "delete"; ofMove && !n.admits || c.incarnation != "" && c.incarnation != n.incarnationID() {
 		return reply{status: failed}
 	}
 	return w.change(to, c)
@@ -484,7 +486,7 @@ func (w *world) change(name string, c command) (r reply) {
 	case "admit":
 		n.admits = true
 	case "quiesce":
-		r.flag, r.node.load, n.admits = n.admits, n.load, false
+		r.flag, r.node.incarnation, n.admits = n.admits, n.incarnation, false
 	case "demote":
 		w.stopWorker(name)
 		if c.flag && n.state == mcbp.VBucketActive {
@@ -625,18 +627,18 @@ func (w *world) String() string {
 
 // copies returns the answer to a query at a time.
 func (m *machine) copies(now time.Time) workercmd.Copies {
-	answer := workercmd.Copies{Admits: m.admits, Load: m.loadID(), Copies: map[uint16]workercmd.Copy{}}
+	answer := workercmd.Copies{Admits: m.admits, Load: m.incarnationID(), Copies: map[uint16]workercmd.Copy{}}
 	if !m.admits && m.state == mcbp.VBucketActive {
 		answer.Loaded = map[uint16]uint64{0: uint64(m.loaded)}
 	}
 	if m.state != mcbp.VBucketMissing {
-		is := workercmd.Copy{
-			State: m.state, HighSeqno: m.high(), Complete: m.high(), HighPrepared: m.prepared(), Persisted: m.disk.high(), UUID: m.uuid(),
+		vbCopy := workercmd.Copy{
+			State: m.state, HighSeqno: m.high(), Complete: m.high(), HighPrepared: m.preparedSeqno(), Persisted: m.disk.high(), UUID: m.uuid(),
 		}
 		for chain := range strings.FieldsSeq(m.topology) {
-			is.Topology = append(is.Topology, listOf(chain))
+			vbCopy.Topology = append(vbCopy.Topology, listOf(chain))
 		}
-		answer.Copies[0] = is
+		answer.Copies[0] = vbCopy
 	}
 	if m.wanted == "" {
 		return answer

@@ -10,7 +10,7 @@ import (
 )
 
 // An address proves nothing: a seed may have left the cluster and joined another, which has the same login and a bucket of the same name. So the
-// seeds have to agree at the start, and from then on the client only takes maps that are [Map.related] to its own. The exception is a cluster that has
+// seeds have to agree at the start, and from then on the client only takes maps that are [Map.isRelated] to its own. The exception is a cluster that has
 // started over with a new store, and so with a new UUID. Only the nodes of the old map can confirm that.
 
 // bootstrap asks all seeds, and keeps the newest of their maps. failed has the errors of the seeds
@@ -36,7 +36,7 @@ func (c *Client) bootstrap(ctx context.Context) (failed []error, hopeless bool, 
 			continue
 		}
 		first = cmp.Or(first, a.m)
-		uuids[i], related = a.m.uuid, related && a.m.related(first)
+		uuids[i], related = a.m.uuid, related && a.m.isRelated(first)
 	}
 	if !related {
 		return nil, false, fmt.Errorf("the seeds have different buckets named %q: %s; leave out those of the other cluster",
@@ -96,14 +96,14 @@ func (c *Client) resolveDispute(ctx context.Context) {
 	if !due {
 		return
 	}
-	answers := c.ask(ctx, c.known(old))
+	answers := c.ask(ctx, c.candidateNodes(old))
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.newest != old || ctx.Err() != nil {
 		return
 	}
 	answers = slices.DeleteFunc(answers, func(a answer) bool { return a.err != nil || !slices.Contains(old.addrs, a.addr) })
-	if slices.ContainsFunc(answers, func(a answer) bool { return a.m.related(old) }) {
+	if slices.ContainsFunc(answers, func(a answer) bool { return a.m.isRelated(old) }) {
 		return
 	}
 	for _, a := range answers {

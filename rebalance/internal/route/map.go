@@ -31,8 +31,8 @@ type Map struct {
 // ErrNoMap means that a node has no vbucket map: no manager has given it one for this bucket.
 var ErrNoMap = errors.New("the node has no map of the bucket")
 
-// published has the keys of a cluster configuration that matter here.
-type published struct {
+// clusterConfig has the keys of a cluster configuration that matter here.
+type clusterConfig struct {
 	Rev      int64  `json:"rev"`
 	RevEpoch int64  `json:"revEpoch"`
 	UUID     string `json:"uuid"`
@@ -57,7 +57,7 @@ type published struct {
 
 // parse parses a configuration that was sent by the node at address from. before is the client's current map, or nil.
 func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
-	var doc published
+	var doc clusterConfig
 	if err := json.Unmarshal(raw, &doc); err != nil {
 		return nil, fmt.Errorf("cluster configuration: %w", err)
 	}
@@ -80,7 +80,7 @@ func (o *Options) parse(raw []byte, from string, before *Map) (*Map, error) {
 
 // addrs lists the nodes' addresses. It uses the external ones if a seed is an external address, or if no seed is an internal address in the first map. The
 // choice is remembered, because the seeds' nodes may leave the cluster.
-func (o *Options) addrs(doc *published, from string, before *Map) (addrs []string, outside bool) {
+func (o *Options) addrs(doc *clusterConfig, from string, before *Map) (addrs []string, outside bool) {
 	outside = before != nil && before.outside
 	service := "kv"
 	if o.TLS != nil {
@@ -116,9 +116,9 @@ func (m *Map) NewerThan(old *Map) bool {
 	return old == nil || cmp.Or(cmp.Compare(m.Epoch, old.Epoch), cmp.Compare(m.Rev, old.Rev)) > 0
 }
 
-// related reports whether two maps are of the same bucket, or of buckets that the same cluster has had under that name. Only then can their versions be
+// isRelated reports whether two maps are of the same bucket, or of buckets that the same cluster has had under that name. Only then can their versions be
 // compared.
-func (m *Map) related(other *Map) bool {
+func (m *Map) isRelated(other *Map) bool {
 	return m.uuid == other.uuid || m.cluster != "" && m.cluster == other.cluster
 }
 

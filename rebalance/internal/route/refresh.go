@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it goes on meanwhile.
+	// fetchLimit is how long a node may take for its map before another one is asked. Connecting to it continues meanwhile.
 	fetchLimit = 2 * time.Second
 	// pollInterval is the same as in Couchbase's SDKs.
 	pollInterval = 2500 * time.Millisecond
@@ -79,13 +79,13 @@ func (c *Client) hasNewer(old *Map) bool {
 	return m != nil && m != old
 }
 
-// known lists the nodes that may have a newer map than m. All nodes of an old map may be gone, so the seeds count too.
-func (c *Client) known(m *Map) []string {
+// candidateNodes lists the nodes that may have a newer map than m. All nodes of an old map may be gone, so the seeds count too.
+func (c *Client) candidateNodes(m *Map) []string {
 	return slices.Compact(slices.Sorted(slices.Values(append(m.Addrs(), c.opts.Seeds...))))
 }
 
 func (c *Client) anyNode(m *Map) string {
-	addrs := c.known(m)
+	addrs := c.candidateNodes(m)
 	return addrs[rand.IntN(len(addrs))]
 }
 
@@ -139,7 +139,7 @@ func (c *Client) adopt(raw []byte, addr string) error {
 		c.polling.Go(c.poll)
 	}
 	switch {
-	case c.newest != nil && !m.related(c.newest):
+	case c.newest != nil && !m.isRelated(c.newest):
 		c.disputed = c.disputed || slices.Contains(c.newest.addrs, addr)
 	case m.NewerThan(c.newest):
 		c.newest, c.raw = m, raw
@@ -162,7 +162,7 @@ func (c *Client) poll() {
 		if err != nil {
 			return
 		}
-		addrs := c.known(m)
+		addrs := c.candidateNodes(m)
 		c.ask(context.Background(), slices.Compact([]string{addrs[turn%len(addrs)], addrs[(turn+1)%len(addrs)]}))
 		c.resolveDispute(context.Background())
 	}
@@ -174,7 +174,7 @@ func (c *Client) Newest(ctx context.Context) (*Map, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.ask(ctx, c.known(m))
+	c.ask(ctx, c.candidateNodes(m))
 	c.resolveDispute(ctx)
 	return c.Map(ctx)
 }

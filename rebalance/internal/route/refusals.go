@@ -35,7 +35,7 @@ func (c *Client) askListedNodes(ctx context.Context, timeout time.Duration, seed
 }
 
 // nodeList returns the configuration that a node gives to clients without a bucket.
-func (c *Client) nodeList(ctx context.Context, timeout time.Duration, addr string) (list published, err error) {
+func (c *Client) nodeList(ctx context.Context, timeout time.Duration, addr string) (list clusterConfig, err error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	node, err := kv.Connect(ctx, c.Endpoint(addr), "")

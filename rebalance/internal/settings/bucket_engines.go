@@ -71,9 +71,9 @@ func (s Setting) cacheAge(stats Stats) (seconds int, lowered bool) {
 	return seconds, s.Name == tombstoneAge && isCache && err == nil && seconds >= 0 && seconds < secondsPerDay
 }
 
-// reported returns an engine's value, or "" if it reports none. If that is equivalent to the bucket's
+// reportedValue returns an engine's value, or "" if it reports none. If that is equivalent to the bucket's
 // value, as 3d is to default, the result has the bucket's spelling.
-func (s Setting) reported(b cluster.BucketConfig, stats Stats) string {
+func (s Setting) reportedValue(b cluster.BucketConfig, stats Stats) string {
 	key, value := s.Parameter(b)
 	if stats["ep_"+key] == value {
 		return s.OrDefault(b)
@@ -92,7 +92,7 @@ func (s Setting) isMetBy(b cluster.BucketConfig, stats Stats) bool {
 	if _, lowered := s.cacheAge(stats); lowered && s.IsDefault(b) {
 		return true
 	}
-	value := s.reported(b, stats)
+	value := s.reportedValue(b, stats)
 	return value == s.OrDefault(b) || value == "" && s.IsDefault(b)
 }
 
@@ -102,7 +102,7 @@ type tally map[string][]string
 func (s Setting) tally(b cluster.BucketConfig, reports Reports) tally {
 	t := tally{}
 	for _, node := range slices.Sorted(maps.Keys(reports)) {
-		if value := s.reported(b, reports[node]); value != "" {
+		if value := s.reportedValue(b, reports[node]); value != "" {
 			t[value] = append(t[value], node)
 		}
 	}
@@ -201,16 +201,16 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 	}
 	for _, s := range tracked(b.Kind) {
 		if s.In(b) == "" {
-			problems = append(problems, s.unlearned(b, reports, lists.Exclude(servers, answered...), because(answered))...)
+			problems = append(problems, s.describeUnlearned(b, reports, lists.Exclude(servers, answered...), because(answered))...)
 			continue
 		}
 		wrong := tally{}
 		for _, node := range lists.Keep(answered, func(node string) bool { return !s.isMetBy(b, reports[node]) }) {
-			value := s.reported(b, reports[node])
+			value := s.reportedValue(b, reports[node])
 			wrong[value] = append(wrong[value], node)
 		}
 		for _, value := range wrong.values() {
-			problems = append(problems, s.uncorrected(b, value, wrong[value], because(wrong[value])))
+			problems = append(problems, s.describeUncorrected(b, value, wrong[value], because(wrong[value])))
 		}
 	}
 	unsafe := lists.Keep(answered, func(node string) bool { return !slices.Contains([]string{"", "disabled"}, reports[node][fallbackStat]) })
@@ -221,8 +221,8 @@ func Differences(b cluster.BucketConfig, servers []string, reports Reports, fail
 	return problems
 }
 
-// unlearned describes a setting that the store lacks, if a restart would change it on some engine.
-func (s Setting) unlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
+// describeUnlearned describes a setting that the store lacks, if a restart would change it on some engine.
+func (s Setting) describeUnlearned(b cluster.BucketConfig, reports Reports, silent []string, because string) []string {
 	t := s.tally(b, reports)
 	others := lists.Exclude(t.values(), s.initial)
 	if len(others) == 0 {
@@ -239,8 +239,8 @@ func (s Setting) unlearned(b cluster.BucketConfig, reports Reports, silent []str
 	return []string{text}
 }
 
-// uncorrected describes engines that have another value than the store.
-func (s Setting) uncorrected(b cluster.BucketConfig, value string, nodes []string, because string) string {
+// describeUncorrected describes engines that have another value than the store.
+func (s Setting) describeUncorrected(b cluster.BucketConfig, value string, nodes []string, because string) string {
 	where := strings.Join(nodes, ", ")
 	if value == "" {
 		return fmt.Sprintf("%s %s is not supported on %s. Upgrade those nodes", s.Name, s.In(b), where)

@@ -366,8 +366,8 @@ type Live struct {
 }
 
 // Commanded returns the throttle if a command has set it, else nil.
-func (s *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
-	if *throttle == s.Throttle {
+func (l *Live) Commanded(throttle *cluster.Throttle) *cluster.Throttle {
+	if *throttle == l.Throttle {
 		return nil
 	}
 	return throttle

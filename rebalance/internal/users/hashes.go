@@ -13,14 +13,14 @@ import (
 
 // Hashes is a user's entry in an engine's password file. SDKs use PLAIN over TLS and SCRAM without it, so every kind is needed.
 type Hashes struct {
-	Plain  salted[[]byte]    `json:"hash"`
-	SHA512 salted[scramKeys] `json:"scram-sha-512"`
-	SHA256 salted[scramKeys] `json:"scram-sha-256"`
-	SHA1   salted[scramKeys] `json:"scram-sha-1"`
+	Plain  saltedHashes[[]byte]    `json:"hash"`
+	SHA512 saltedHashes[scramKeys] `json:"scram-sha-512"`
+	SHA256 saltedHashes[scramKeys] `json:"scram-sha-256"`
+	SHA1   saltedHashes[scramKeys] `json:"scram-sha-1"`
 }
 
-// salted has one hash for each valid password, the oldest first. The engine demands that they share their salt.
-type salted[T any] struct {
+// saltedHashes has one hash for each valid password, the oldest first. The engine demands that they share their salt.
+type saltedHashes[T any] struct {
 	Algorithm  string `json:"algorithm,omitempty"`
 	Salt       []byte `json:"salt"`
 	Iterations int    `json:"iterations"`
@@ -78,22 +78,22 @@ func (h Hashes) accepts(password string) bool {
 
 func (h Hashes) count() int { return len(h.Plain.Hashes) }
 
-func (h Hashes) wellFormed() bool {
+func (h Hashes) isWellFormed() bool {
 	n := h.count()
 	return n > 0 && h.Plain.Algorithm == plainAlgorithm && h.Plain.has(n) && h.SHA512.has(n) && h.SHA256.has(n) && h.SHA1.has(n)
 }
 
-func (s salted[T]) has(passwords int) bool {
+func (s saltedHashes[T]) has(passwords int) bool {
 	return len(s.Hashes) == passwords && len(s.Salt) > 0 && s.Iterations > 0
 }
 
-func (s *salted[T]) add(password string, sum func() hash.Hash, store func(sum func() hash.Hash, key []byte) T) error {
+func (s *saltedHashes[T]) add(password string, sum func() hash.Hash, store func(sum func() hash.Hash, key []byte) T) error {
 	key, err := pbkdf2.Key(sum, password, s.Salt, s.Iterations, sum().Size())
 	s.Hashes = append(slices.Clip(s.Hashes), store(sum, key))
 	return err
 }
 
-func (s salted[T]) newest() salted[T] {
+func (s saltedHashes[T]) newest() saltedHashes[T] {
 	s.Hashes = s.Hashes[max(0, len(s.Hashes)-1):]
 	return s
 }

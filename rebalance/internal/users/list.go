@@ -57,7 +57,7 @@ func (l List) merge(others List) (_ List, err error) {
 		if err := cmp.Or(l.checkNew(name), checkRoles(a.Roles)); err != nil {
 			return nil, err
 		}
-		if !a.Hashes.wellFormed() { // an engine would refuse the whole file
+		if !a.Hashes.isWellFormed() { // an engine would refuse the whole file
 			return nil, invalid("the password hashes of %s are malformed", name)
 		}
 		if l, err = l.with(name, a); err != nil {

@@ -69,7 +69,7 @@ func TestInvalidUsersAreRefused(t *testing.T) {
 
 func TestSaltsLookLikeThoseOfUnknownUsers(t *testing.T) {
 	h := Seeded("seed")
-	for size, kind := range map[int]salted[scramKeys]{64: h.SHA512, 32: h.SHA256, 20: h.SHA1} {
+	for size, kind := range map[int]saltedHashes[scramKeys]{64: h.SHA512, 32: h.SHA256, 20: h.SHA1} {
 		assert.Len(t, kind.Salt, size)
 		assert.Equal(t, 15_000, kind.Iterations)
 	}

@@ -27,7 +27,7 @@ const Name = "users"
 // Service changes the list of users, and delivers it to the nodes. Without a stored list it delivers nothing, so that an empty store wipes no users. Its
 // methods may be called from any goroutine.
 type Service struct {
-	Stored  *catalog.Kept[List]
+	Stored  *catalog.Cached[List]
 	Members *catalog.Members
 	Agents  *remote.Agents
 	Health  *health.Monitor
@@ -179,7 +179,7 @@ func (s *Service) Behind() map[string]string {
 		peer, _ := s.Agents.Peer(node.Name)
 		switch last := s.lastTo(node.Name); {
 		case last.revision == latest.Revision && last.err == nil:
-		case none && (node.Agent == "" || unmanaged(last.err)): // the node never had any users from us
+		case none && (node.Agent == "" || isUnmanaged(last.err)): // the node never had any users from us
 		case node.Agent == "":
 			behind[node.Name] = "it has no agent"
 		case peer.State != remote.Connected:
@@ -213,15 +213,15 @@ func (s *Service) behindLostList() (behind map[string]string) {
 	return behind
 }
 
-// unmanaged reports whether an engine can't get users from us until its agent is replaced or reconfigured.
-func unmanaged(err error) bool {
+// isUnmanaged reports whether an engine can't get users from us until its agent is replaced or reconfigured.
+func isUnmanaged(err error) bool {
 	return errors.Is(err, remote.ErrUsersUnmanaged) || errors.Is(err, remote.ErrOldAgent) || errors.Is(err, remote.ErrNoAgent)
 }
 
-// BeforeClients must succeed before a node lets clients in, so that a node that was down accepts no removed user. It always sends the list,
+// BeforeClients must succeed before a node admits clients, so that a node that was down accepts no removed user. It always sends the list,
 // because the engine may have come back with older files.
 func (s *Service) BeforeClients(ctx context.Context, node string) error {
-	if err := s.deliver(ctx, node); err != nil && !unmanaged(err) {
+	if err := s.deliver(ctx, node); err != nil && !isUnmanaged(err) {
 		return fmt.Errorf("updating its users: %w", err)
 	}
 	return nil
@@ -236,7 +236,7 @@ func (s *Service) deliverAll(ctx context.Context) {
 		last := s.nodes[node.Name]
 		nodes[node.Name] = last
 		peer, _ := s.Agents.Peer(node.Name)
-		settled := last.instance == peer.Instance && last.revision == s.latest.Load().Revision && (last.err == nil || unmanaged(last.err))
+		settled := last.instance == peer.Instance && last.revision == s.latest.Load().Revision && (last.err == nil || isUnmanaged(last.err))
 		if peer.State == remote.Connected && !settled {
 			due = append(due, node.Name)
 		}

@@ -53,24 +53,24 @@ type Reader struct {
 	ready bool
 	// busy means that frames of the last request may still arrive.
 	busy bool
-	// unacknowledged are the bytes that the producer still counts as under way.
+	// unacknowledged are the bytes that the producer still counts as in progress.
 	unacknowledged uint32
 }
 
 // NewReader reads from a DCP connection to a producer. The caller closes it.
 func NewReader(conn net.Conn) *Reader {
-	s := &Reader{Timeout: 5 * time.Minute, conn: conn}
-	s.in = bufio.NewReaderSize(largeFrames{s}, readSize)
-	return s
+	r := &Reader{Timeout: 5 * time.Minute, conn: conn}
+	r.in = bufio.NewReaderSize(largeFrames{r}, readSize)
+	return r
 }
 
 // largeFrames reads from the connection, and extends the deadline while a frame that exceeds the buffer keeps arriving.
 type largeFrames struct{ *Reader }
 
-func (s largeFrames) Read(p []byte) (int, error) {
-	n, err := s.conn.Read(p)
+func (f largeFrames) Read(p []byte) (int, error) {
+	n, err := f.conn.Read(p)
 	if err == nil && len(p) > readSize {
-		err = s.conn.SetReadDeadline(time.Now().Add(min(silenceTimeout, s.Timeout)))
+		err = f.conn.SetReadDeadline(time.Now().Add(min(silenceTimeout, f.Timeout)))
 	}
 	return n, err
 }
@@ -79,28 +79,28 @@ func (s largeFrames) Read(p []byte) (int, error) {
 // next one. If the node refuses the request, the error wraps its [mcbp.Status].
 //
 // Stream may only be called again if the reader is [Reader.Idle].
-func (s *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
+func (r *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error] {
 	return func(yield func(mcbp.Frame, error) bool) {
 		var frames []byte
-		if !s.ready {
+		if !r.ready {
 			for _, setting := range [...][2]string{ // engines insist on NOOPs
 				{"connection_buffer_size", strconv.Itoa(bufferSize)}, {"set_noop_interval", "10"}, {"enable_noop", "true"},
 			} {
 				frames = mcbp.Control{Opaque: mcbp.Opaque{2}, Key: setting[0], Value: setting[1]}.Append(frames)
 			}
-			s.ready = true
+			r.ready = true
 		}
-		request.Opaque, s.busy = streamOpaque, true
-		err := s.write(request.Append(frames))
-		for deadline := time.Now().Add(s.Timeout); err == nil; {
+		request.Opaque, r.busy = streamOpaque, true
+		err := r.write(request.Append(frames))
+		for deadline := time.Now().Add(r.Timeout); err == nil; {
 			var f mcbp.Frame
-			if f, err = s.next(deadline); f == nil || err != nil {
+			if f, err = r.next(deadline); f == nil || err != nil {
 				continue
 			}
 			if !yield(f, nil) {
 				return
 			}
-			deadline = time.Now().Add(s.Timeout) // time spent in the caller doesn't count
+			deadline = time.Now().Add(r.Timeout) // time spent in the caller doesn't count
 		}
 		if err != io.EOF { //nolint:errorlint // next returns it as it is
 			yield(nil, err)
@@ -109,55 +109,55 @@ func (s *Reader) Stream(request mcbp.StreamRequest) iter.Seq2[mcbp.Frame, error]
 }
 
 // Idle reports whether the last stream was refused or read to its end. If not, its frames could be mistaken for those of the next one.
-func (s *Reader) Idle() bool { return !s.busy }
+func (r *Reader) Idle() bool { return !r.busy }
 
-func (s *Reader) write(frames []byte) error {
-	if err := s.conn.SetWriteDeadline(time.Now().Add(silenceTimeout)); err != nil {
+func (r *Reader) write(frames []byte) error {
+	if err := r.conn.SetWriteDeadline(time.Now().Add(silenceTimeout)); err != nil {
 		return err
 	}
-	_, err := s.conn.Write(frames)
+	_, err := r.conn.Write(frames)
 	return err
 }
 
 // next reads one frame, and returns it if it is for the caller. The error is io.EOF once everything has arrived.
-func (s *Reader) next(deadline time.Time) (mcbp.Frame, error) {
-	f, err := s.read(deadline)
+func (r *Reader) next(deadline time.Time) (mcbp.Frame, error) {
+	f, err := r.read(deadline)
 	switch {
 	case errors.Is(err, os.ErrDeadlineExceeded) && !time.Now().Before(deadline):
-		return nil, fmt.Errorf("gave up after %v: %w", s.Timeout, ErrStalled)
+		return nil, fmt.Errorf("gave up after %v: %w", r.Timeout, ErrStalled)
 	case err != nil:
 		return nil, err
 	case f.IsResponse() && f.Status() != mcbp.StatusSuccess:
-		s.busy = f.Opcode() != mcbp.OpDCPStreamReq
+		r.busy = f.Opcode() != mcbp.OpDCPStreamReq
 		return nil, fmt.Errorf("%v refused: %w", f.Opcode(), f.Status())
 	case f.Opcode() == mcbp.OpDCPControl:
 		return nil, nil
 	case f.Opcode() == mcbp.OpDCPNoop:
-		return nil, s.write(mcbp.Response(f, mcbp.StatusSuccess).Append(nil))
+		return nil, r.write(mcbp.Response(f, mcbp.StatusSuccess).Append(nil))
 	case f.Opcode() == mcbp.OpDCPStreamEnd:
-		s.unacknowledged, s.busy = s.unacknowledged+mcbp.FlowControlCost(f), false
+		r.unacknowledged, r.busy = r.unacknowledged+mcbp.FlowControlCost(f), false
 		m, err := mcbp.ParseStreamEnd(f)
 		if err == nil && m.Reason != mcbp.EndOK {
 			err = &EndedError{m.Reason}
 		}
 		return nil, cmp.Or(err, io.EOF)
 	}
-	return f, s.acknowledge(f)
+	return f, r.acknowledge(f)
 }
 
 // read returns the next frame, which is valid until the next call.
-func (s *Reader) read(deadline time.Time) (mcbp.Frame, error) {
+func (r *Reader) read(deadline time.Time) (mcbp.Frame, error) {
 	if silent := time.Now().Add(silenceTimeout); silent.Before(deadline) {
 		deadline = silent
 	}
-	if err := s.conn.SetReadDeadline(deadline); err != nil {
+	if err := r.conn.SetReadDeadline(deadline); err != nil {
 		return nil, err
 	}
 	var err error
-	if s.body, err = ReadFrame(s.in, s.body); err == io.EOF { //nolint:errorlint // ReadFrame returns it as it is
+	if r.body, err = ReadFrame(r.in, r.body); err == io.EOF { //nolint:errorlint // ReadFrame returns it as it is
 		err = io.ErrUnexpectedEOF // the stream was not over
 	}
-	return s.body, err
+	return r.body, err
 }
 
 // ReadFrame reads a frame into buffer, which it grows if necessary. The error is io.EOF if the input ends between two frames.
@@ -178,12 +178,12 @@ func ReadFrame(in io.Reader, buffer []byte) (mcbp.Frame, error) {
 }
 
 // acknowledge acknowledges received bytes, so that the producer sends more.
-func (s *Reader) acknowledge(f mcbp.Frame) error {
-	s.unacknowledged += mcbp.FlowControlCost(f)
-	if s.unacknowledged < bufferSize/4 {
+func (r *Reader) acknowledge(f mcbp.Frame) error {
+	r.unacknowledged += mcbp.FlowControlCost(f)
+	if r.unacknowledged < bufferSize/4 {
 		return nil
 	}
-	ack := mcbp.BufferAck{Bytes: s.unacknowledged}.Append(nil)
-	s.unacknowledged = 0
-	return s.write(ack)
+	ack := mcbp.BufferAck{Bytes: r.unacknowledged}.Append(nil)
+	r.unacknowledged = 0
+	return r.write(ack)
 }

@@ -65,11 +65,11 @@ type unmatched struct {
 	replica bool
 }
 
-func (h unmatched) difference() Difference {
-	if h.replica {
-		return Difference{Key: h.Key, Replica: h.Seqno}
+func (u unmatched) difference() Difference {
+	if u.replica {
+		return Difference{Key: u.Key, Replica: u.Seqno}
 	}
-	return Difference{Key: h.Key, Active: h.Seqno}
+	return Difference{Key: u.Key, Active: u.Seqno}
 }
 
 // Compare compares two copies, document by document, and returns how many it has seen. While clients write, some differences are
@@ -131,13 +131,13 @@ func Compare(active, replica Documents) (found []Difference, count int, err erro
 	if err != nil {
 		return nil, count, err
 	}
-	for key, h := range open {
+	for key, u := range open {
 		other := replica.Purged
-		if h.replica {
+		if u.replica {
 			other = active.Purged
 		}
-		if !h.Deleted || h.Seqno > other { // otherwise the other copy has purged the deletion
-			wrong[key] = h.difference()
+		if !u.Deleted || u.Seqno > other { // otherwise the other copy has purged the deletion
+			wrong[key] = u.difference()
 		}
 	}
 	found = slices.SortedFunc(maps.Values(wrong), func(a, b Difference) int {

@@ -112,7 +112,7 @@ func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (fina
 			return true
 		}
 	}
-	active, is := l.Answers[v.Active].Copies[v.VB], l.Answers[v.Node].Copies[v.VB]
+	active, vbCopy := l.Answers[v.Active].Copies[v.VB], l.Answers[v.Node].Copies[v.VB]
 	v.Streaming = l.Answers[v.Node].Streams[v.VB] == v.Active
 	if !r.begun {
 		r.begun, r.since = true, now
@@ -120,22 +120,22 @@ func (r *replica) judge(l Poll, now time.Time, stallTimeout time.Duration) (fina
 	if r.goal == 0 && active.State == mcbp.VBucketActive {
 		r.goal = active.HighSeqno
 	}
-	if is.HighSeqno != r.high {
-		r.high, r.since = is.HighSeqno, now
+	if vbCopy.HighSeqno != r.high {
+		r.high, r.since = vbCopy.HighSeqno, now
 	}
 	waited := now.Sub(r.since) >= stallTimeout
 	v.Behind = 0
 	switch {
 	case active.State != mcbp.VBucketActive:
 		v.Why = NoActive
-	case is.State != mcbp.VBucketReplica:
+	case vbCopy.State != mcbp.VBucketReplica:
 		v.Why = Missing
-	case is.UUID != active.UUID, r.ahead > active.HighSeqno:
+	case vbCopy.UUID != active.UUID, r.ahead > active.HighSeqno:
 		v.Why = OtherHistory
-	case min(is.Complete, is.HighSeqno) < r.goal:
-		v.Why, v.Behind = Behind, r.goal-min(is.Complete, is.HighSeqno)
-	case is.HighSeqno > active.HighSeqno:
-		r.ahead = is.HighSeqno // the active must have reached this seqno by the next poll
+	case min(vbCopy.Complete, vbCopy.HighSeqno) < r.goal:
+		v.Why, v.Behind = Behind, r.goal-min(vbCopy.Complete, vbCopy.HighSeqno)
+	case vbCopy.HighSeqno > active.HighSeqno:
+		r.ahead = vbCopy.HighSeqno // the active must have reached this seqno by the next poll
 		v.Why = Undecided
 		return false
 	default:

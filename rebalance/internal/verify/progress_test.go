@@ -34,29 +34,29 @@ func TestReplicasAreComparedWhileOthersWrite(t *testing.T) {
 	silent := seen(activeAt(10), workercmd.Copy{})
 	silent.Failed = map[string]error{"b": errors.New("refused")}
 	for name, c := range map[string]struct {
-		looks  []Poll
+		polls  []Poll
 		why    Why
 		behind uint64
 		left   bool // undecided in the end
 	}{
-		"equal at once":                     {looks: []Poll{seen(activeAt(10), replicaAt(10))}, why: Equal},
-		"empty":                             {looks: []Poll{seen(activeAt(0), replicaAt(0))}, why: Equal},
-		"it gets to where the active was":   {looks: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(90), replicaAt(10))}, why: Equal},
-		"it does not get there":             {looks: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(7))}, why: Behind, behind: 3},
-		"it is on its way":                  {looks: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(8))}, why: Behind, behind: 2, left: true},
-		"it was asked after the active":     {looks: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(12), replicaAt(12))}, why: Equal},
-		"it has more than its active":       {looks: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory},
-		"it lacks parts of a snapshot":      {looks: []Poll{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5},
-		"another history":                   {looks: []Poll{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
-		"no replica there":                  {looks: []Poll{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing},
-		"no active there":                   {looks: []Poll{seen(dead, replicaAt(10)), seen(dead, replicaAt(10))}, why: NoActive},
-		"no answer":                         {looks: []Poll{silent}, why: NoAnswer},
-		"the history changed in a takeover": {looks: []Poll{seen(activeAt(10), other), seen(activeAt(10), replicaAt(10))}, why: Equal},
+		"equal at once":                     {polls: []Poll{seen(activeAt(10), replicaAt(10))}, why: Equal},
+		"empty":                             {polls: []Poll{seen(activeAt(0), replicaAt(0))}, why: Equal},
+		"it gets to where the active was":   {polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(90), replicaAt(10))}, why: Equal},
+		"it does not get there":             {polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(7))}, why: Behind, behind: 3},
+		"it is on its way":                  {polls: []Poll{seen(activeAt(10), replicaAt(7)), seen(activeAt(10), replicaAt(8))}, why: Behind, behind: 2, left: true},
+		"it was asked after the active":     {polls: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(12), replicaAt(12))}, why: Equal},
+		"it has more than its active":       {polls: []Poll{seen(activeAt(10), replicaAt(11)), seen(activeAt(10), replicaAt(11))}, why: OtherHistory},
+		"it lacks parts of a snapshot":      {polls: []Poll{seen(activeAt(10), inside), seen(activeAt(10), inside)}, why: Behind, behind: 5},
+		"another history":                   {polls: []Poll{seen(activeAt(10), other), seen(activeAt(10), other)}, why: OtherHistory},
+		"no replica there":                  {polls: []Poll{seen(activeAt(10), workercmd.Copy{}), seen(activeAt(10), workercmd.Copy{})}, why: Missing},
+		"no active there":                   {polls: []Poll{seen(dead, replicaAt(10)), seen(dead, replicaAt(10))}, why: NoActive},
+		"no answer":                         {polls: []Poll{silent}, why: NoAnswer},
+		"the history changed in a takeover": {polls: []Poll{seen(activeAt(10), other), seen(activeAt(10), replicaAt(10))}, why: Equal},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p, now, again := NewProgress(time.Second), time.Time{}, false
-			for _, look := range c.looks {
-				again = p.Add(look, now)
+			for _, poll := range c.polls {
+				again = p.Add(poll, now)
 				now = now.Add(time.Second)
 			}
 			verdicts := p.Verdicts()

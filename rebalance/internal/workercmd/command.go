@@ -40,7 +40,7 @@ type Token struct {
 	Epoch uint64 `json:"epoch"`
 	// Owner controls the vbucket's stream until it is released. If empty, the replication manager does.
 	Owner string `json:"owner"`
-	// Load, if set, is the [Copies].Load on which the command relies. The worker sets no state and admits no clients on another load.
+	// Load, if set, is the [Copies].Load on which the command relies. The worker sets no state and admits no clients on another incarnation.
 	Load string `json:"load,omitempty"`
 }
 
@@ -115,7 +115,7 @@ type EndStreams struct {
 	Producers []string `json:"producers"`
 }
 
-// EnableTraffic lets clients in. Until then a restarted engine refuses their stores, but not their reads, deletes and touches.
+// EnableTraffic admits clients. Until then a restarted engine refuses their writes, but not their reads, deletes and touches.
 type EnableTraffic struct{ Token }
 
 // Release hands the owner's vbuckets back to the replication manager.
@@ -289,11 +289,11 @@ type Copies struct {
 	Heard map[string]time.Duration `json:"heard,omitempty"`
 	// Silent is Heard in seconds, for nodes that have been silent for longer than a working replication ever is.
 	Silent map[string]time.Duration `json:"silent,omitempty"`
-	// Admits means that clients are let in.
+	// Admits means that clients are admitted.
 	Admits bool `json:"admits"`
-	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of release 0.6, or the load is from that time.
+	// Load is the ID that the engine got when it loaded the bucket. It is empty if the agent is of release 0.6, or the incarnation is from that time.
 	Load string `json:"load,omitempty"`
-	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are let in.
+	// Loaded has the seqnos that the actives had in their files, as far as the engine says. It is only set until clients are admitted.
 	Loaded map[uint16]uint64 `json:"loaded,omitempty"`
 	// Addr is the node's address at the time of the query. The manager sets it.
 	Addr string `json:"-"`

@@ -11,7 +11,7 @@ import (
 type Workers interface {
 	// Start starts the worker of a bucket on a node, and the replications that it controls, unless they are already running.
 	Start(ctx context.Context, bucket, node string) error
-	// Stop stops the worker and its replications if they are running, and returns what the node has confirmed over these replications. It closes the
+	// Stop stops the worker and its replications if they are running, and returns the seqnos that the node has confirmed over these replications. It closes the
 	// connections without sending the node anything.
 	Stop(ctx context.Context, bucket, node string) (Confirmed, error)
 	// Worker returns the process that answers a [Command] with an [Answer]. Reads are answered at any time, changes to the same vbucket run
@@ -31,7 +31,7 @@ type Workers interface {
 // Confirmed is, by vbucket, the highest seqno up to which a node can have acknowledged durable writes to the active. Missing ones are unknown.
 type Confirmed map[uint16]uint64
 
-// Block identifies the copies on which a failover has blocked writes: by the ID of their load, and by their UUIDs in case it has none.
+// Block identifies the copies on which a failover has blocked writes: by the ID of their incarnation, and by their UUIDs in case it has none.
 type Block struct {
 	Load  string
 	UUIDs map[uint16]uint64

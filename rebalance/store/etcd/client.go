@@ -159,13 +159,13 @@ func (c *client) Write(ctx context.Context, conditions []pair, changes []change)
 		compare     []clientv3.Cmp
 		write, read []clientv3.Op
 	)
-	for _, is := range conditions {
-		if is.value == "" {
-			compare = append(compare, clientv3.Compare(clientv3.CreateRevision(is.key), "=", 0))
+	for _, cond := range conditions {
+		if cond.value == "" {
+			compare = append(compare, clientv3.Compare(clientv3.CreateRevision(cond.key), "=", 0))
 		} else {
-			compare = append(compare, clientv3.Compare(clientv3.Value(is.key), "=", is.value))
+			compare = append(compare, clientv3.Compare(clientv3.Value(cond.key), "=", cond.value))
 		}
-		read = append(read, clientv3.OpGet(is.key))
+		read = append(read, clientv3.OpGet(cond.key))
 	}
 	for _, change := range changes {
 		if change.delete {

@@ -31,19 +31,19 @@ const (
 	check    verdict = "check"    // outcome unknown: check whether an earlier try was applied
 )
 
-func (t attempt) decide(a answer) verdict {
+func (at attempt) decide(a answer) verdict {
 	switch {
 	case a.failed:
 		return again
-	case a.refused && (t.unanswered || a.full):
+	case a.refused && (at.unanswered || a.full):
 		return check
-	case a.refused, a.held && t.checking:
+	case a.refused, a.held && at.checking:
 		return rejected
 	case a.held:
 		return written
-	case a.leader != t.leader:
+	case a.leader != at.leader:
 		return replaced
-	case a.head == t.next:
+	case a.head == at.next:
 		return written
 	}
 	return altered

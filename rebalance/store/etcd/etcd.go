@@ -147,7 +147,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case errors.Is(err, ErrRetired) && w.noWait:
-		return nil, w.failed(err)
+		return nil, w.handleFailure(err)
 	case errors.Is(err, ErrRetired):
 		w.failures = 0
 		w.report(Wait{Err: err})
@@ -158,7 +158,7 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 			w.since = time.Now()
 		}
 		if isPermanent(err) && !w.loggedIn || w.noWait && w.failures == maxFailures {
-			return nil, w.failed(err)
+			return nil, w.handleFailure(err)
 		}
 		if w.failures >= maxFailures {
 			w.report(Wait{Err: err, Since: w.since})
@@ -174,14 +174,16 @@ func (w *waiter) try(ctx context.Context) (*Store, error) {
 		return w.lead(ctx)
 	}
 	if w.noWait {
-		return nil, w.failed(fmt.Errorf("%w: %s", store.ErrInUse, leaderOf(leader).Name))
+		return nil, w.handleFailure(fmt.Errorf("%w: %s", store.ErrInUse, leaderOf(leader).Name))
 	}
 	w.report(Wait{Leader: leaderOf(leader).Name, URL: leaderOf(leader).URL})
 	w.announce(ctx, standbysKey, profile, unfit)
 	return nil, nil
 }
 
-func (w *waiter) failed(err error) error { return &store.FileError{Path: "etcd " + w.Prefix, Err: err} }
+func (w *waiter) handleFailure(err error) error {
+	return &store.FileError{Path: "etcd " + w.Prefix, Err: err}
+}
 
 // report reports the reason for waiting, if it has changed.
 func (w *waiter) report(now Wait) {

@@ -176,13 +176,13 @@ func TestWaitingEndsWithItsContext(t *testing.T) {
 
 // Lost writes, lost answers and late writes are invisible to callers and to the next manager.
 func TestAWriteSurvivesALostAnswer(t *testing.T) {
-	for _, f := range []fate{unheard, unsaid, belated} {
+	for _, f := range []callOutcome{unheard, unsaid, belated} {
 		for lost, hit := 1, true; hit; lost++ {
 			synctest.Test(t, func(t *testing.T) {
 				what := fmt.Sprintf("write %d, fate %d", lost, f)
 				hit = false
 				etcd := newFakeEtcd()
-				l := &link{fakeEtcd: etcd, fate: func(write int) fate {
+				l := &link{fakeEtcd: etcd, outcome: func(write int) callOutcome {
 					if write != lost {
 						return answered
 					}
@@ -304,11 +304,11 @@ func TestAFullEtcdFailsOnlyTheWrite(t *testing.T) {
 		require.False(t, isLost(s), "leases are renewed")
 
 		// An earlier, unanswered attempt may or may not have been applied.
-		for value, f := range map[string]fate{"3": unheard, "4": unsaid} {
+		for value, f := range map[string]callOutcome{"3": unheard, "4": unsaid} {
 			etcd.edit(func() { etcd.full = false })
 			next := l.writes + 1
 			l.set(func() {
-				l.fate = func(write int) fate {
+				l.outcome = func(write int) callOutcome {
 					if write == next {
 						return f
 					}
@@ -326,7 +326,7 @@ func TestAFullEtcdFailsOnlyTheWrite(t *testing.T) {
 				assert.Equal(t, value, content(t, s)["key"])
 			}
 		}
-		l.set(func() { l.fate = nil })
+		l.set(func() { l.outcome = nil })
 
 		require.NoError(t, s.Close())
 		m := start(t, &link{fakeEtcd: etcd}, "m2", false)
@@ -411,7 +411,7 @@ func TestAStoreThatCannotBeLoadedNowIsTriedAgain(t *testing.T) {
 // An etcd that renews leases and writes nothing isn't waited for either.
 func TestAWriteThatIsNeverAnsweredLosesTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := &link{fakeEtcd: newFakeEtcd(), fate: func(write int) fate { return min(fate(write-1), unheard) }}
+		l := &link{fakeEtcd: newFakeEtcd(), outcome: func(write int) callOutcome { return min(callOutcome(write-1), unheard) }}
 		s := lead(t, l, "m1")
 		began := time.Now()
 		require.ErrorIs(t, put(t, s, "key", "1"), context.DeadlineExceeded)

@@ -102,21 +102,21 @@ func (e *fakeEtcd) write(conditions []pair, changes []change) (held bool, found 
 	return true, nil, nil
 }
 
-// fate is the simulated outcome of a call.
-type fate int
+// callOutcome is the simulated outcome of a call.
+type callOutcome int
 
 const (
-	answered fate = iota
-	unheard       // the request is lost
-	unsaid        // the request is applied, but its answer is lost
-	belated       // it arrives when the caller has given up
+	answered callOutcome = iota
+	unheard              // the request is lost
+	unsaid               // the request is applied, but its answer is lost
+	belated              // it arrives when the caller has given up
 )
 
 // link is how a manager reaches etcd.
 type link struct {
 	*fakeEtcd
-	// fate chooses the outcome of each write; writes are numbered from 1. Without it, all are answered.
-	fate func(write int) fate
+	// outcome chooses the outcome of each write; writes are numbered from 1. Without it, all are answered.
+	outcome func(write int) callOutcome
 
 	mu     sync.Mutex
 	cut    bool
@@ -134,7 +134,7 @@ func (l *link) set(change func()) {
 var _ calls = (*link)(nil)
 
 // call runs an operation in etcd, unless the request is lost.
-func (l *link) call(ctx context.Context, f fate, do func() error) error {
+func (l *link) call(ctx context.Context, f callOutcome, do func() error) error {
 	l.mu.Lock()
 	cut, frozen := l.cut, l.frozen
 	l.mu.Unlock()
@@ -175,8 +175,8 @@ func (l *link) Write(ctx context.Context, conditions []pair, changes []change) (
 	l.mu.Lock()
 	l.writes++
 	f := answered
-	if l.fate != nil {
-		f = l.fate(l.writes)
+	if l.outcome != nil {
+		f = l.outcome(l.writes)
 	}
 	l.mu.Unlock()
 	err = l.call(ctx, f, func() (err error) {

@@ -81,24 +81,24 @@ func (c *client) listPeers(ctx context.Context, m *member) (urls []string) {
 }
 
 func (c *client) examine(ctx context.Context, m *member) Member {
-	is := Member{Endpoint: m.endpoint}
+	member := Member{Endpoint: m.endpoint}
 	cluster, err := m.identify(ctx)
-	if is.Err = cmp.Or(err, c.checkCluster(m, cluster)); is.Err != nil {
-		return is
+	if member.Err = cmp.Or(err, c.checkCluster(m, cluster)); member.Err != nil {
+		return member
 	}
 	_, err = m.do(func(c *clientv3.Client) (*pb.ResponseHeader, error) {
 		status, err := pb.NewMaintenanceClient(c.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 		if problems := strings.Join(status.GetErrors(), "; "); problems != "" {
-			is.Err, is.Full = fmt.Errorf("it reports: %s", strings.TrimSpace(problems)), strings.Contains(problems, pb.AlarmType_NOSPACE.String())
+			member.Err, member.Full = fmt.Errorf("it reports: %s", strings.TrimSpace(problems)), strings.Contains(problems, pb.AlarmType_NOSPACE.String())
 		}
-		is.Version = status.GetVersion()
+		member.Version = status.GetVersion()
 		return status.GetHeader(), err
 	})
 	if err != nil { // some versions only answer an administrator
-		is.Err = m.tryWrite(ctx)
-		is.Full = errors.Is(is.Err, rpctypes.ErrNoSpace)
+		member.Err = m.tryWrite(ctx)
+		member.Full = errors.Is(member.Err, rpctypes.ErrNoSpace)
 	}
-	return is
+	return member
 }
 
 // tryWrite sends a write whose condition never holds. A full etcd refuses it before it looks at the condition.

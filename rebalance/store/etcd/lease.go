@@ -51,12 +51,12 @@ type lease struct {
 func newLease(c calls, id int64, leader string, sent time.Time) *lease {
 	l := &lease{calls: c, id: id, leader: leader, lost: make(chan struct{}), end: sent.Add(ownTime)}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
-	l.running.Go(l.keep)
+	l.running.Go(l.keepAlive)
 	return l
 }
 
-// keep renews the lease.
-func (l *lease) keep() {
+// keepAlive renews the lease.
+func (l *lease) keepAlive() {
 	for {
 		var sent time.Time
 		err := l.retry(func(ctx context.Context) (bool, error) {

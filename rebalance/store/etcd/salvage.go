@@ -33,17 +33,17 @@ func Salvage(dataDir, prefix string) (store.Store, error) {
 	if err := errors.Join(err, scratch.Close()); err != nil {
 		return nil, err
 	}
-	return store.New(salvaged{scratch.Name(), strings.TrimSuffix(prefix, "/") + "/" + entriesKey})
+	return store.New(salvagedDisk{scratch.Name(), strings.TrimSuffix(prefix, "/") + "/" + entriesKey})
 }
 
-// salvaged is a [store.Disk] on a copy of a member's database.
-type salvaged struct{ path, prefix string }
+// salvagedDisk is a [store.Disk] on a copy of a member's database.
+type salvagedDisk struct{ path, prefix string }
 
-func (salvaged) Commit([]store.Change) error { return nil }
-func (salvaged) Close() error                { return nil }
+func (salvagedDisk) Commit([]store.Change) error { return nil }
+func (salvagedDisk) Close() error                { return nil }
 
 // Load replays the database's bucket "key", which has the changes in order. A deletion is a change without a value.
-func (s salvaged) Load() (entries []store.Entry, revision uint64, err error) {
+func (s salvagedDisk) Load() (entries []store.Entry, revision uint64, err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		if damage := recover(); damage != nil { // bbolt panics on damaged pages

@@ -59,13 +59,13 @@ type announcement struct {
 // announce tells the leader about this manager, under standbysKey or straysKey. Until that
 // succeeds, the leader reports a standby as missing.
 func (w *waiter) announce(ctx context.Context, under string, profile Profile, unfit error) {
-	a, is := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
-	is.ID, is.Settings = profile.ID, profile.Settings
+	a, standby := &w.announcement, Standby{Name: w.Name, URL: w.URL, BucketKinds: true, BucketSettings: true}
+	standby.ID, standby.Settings = profile.ID, profile.Settings
 	if !strings.HasPrefix(a.key, w.Prefix+under) {
 		w.withdraw(ctx)
 	}
 	if unfit != nil {
-		is.Unfit = unfit.Error()
+		standby.Unfit = unfit.Error()
 	}
 	err := withTimeout(ctx, func(ctx context.Context) (err error) {
 		if a.lease != 0 {
@@ -77,12 +77,12 @@ func (w *waiter) announce(ctx context.Context, under string, profile Profile, un
 			*a = announcement{key: w.Prefix + under + rand.Text()}
 			a.lease, err = w.calls.Grant(ctx, leaseTime)
 		}
-		if err != nil || a.stored != nil && *a.stored == is {
+		if err != nil || a.stored != nil && *a.stored == standby {
 			return err
 		}
-		value, _ := json.Marshal(is) // encoding these fields can't fail
+		value, _ := json.Marshal(standby) // encoding these fields can't fail
 		if _, _, err = w.calls.Write(ctx, nil, []change{{pair: pair{a.key, string(value)}, lease: a.lease}}); err == nil {
-			a.stored = &is
+			a.stored = &standby
 		}
 		return err
 	})

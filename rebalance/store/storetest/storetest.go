@@ -202,8 +202,8 @@ func next(t *testing.T, changes <-chan store.Change) store.Change {
 	}
 }
 
-// ended waits until a watch has ended.
-func ended(t *testing.T, changes <-chan store.Change) {
+// awaitEnd waits until a watch has ended.
+func awaitEnd(t *testing.T, changes <-chan store.Change) {
 	t.Helper()
 	deadline := time.After(timeout)
 	for {
@@ -278,8 +278,8 @@ func testWatchEnds(t *testing.T, s store.Store) {
 	put(t, s, "key", "1", 0)
 	next(t, idle)
 	cancel()
-	ended(t, idle)
-	ended(t, unread)
+	awaitEnd(t, idle)
+	awaitEnd(t, unread)
 	put(t, s, "other", "2", 0)
 }
 
@@ -323,6 +323,6 @@ func testCloseEndsWatches(t *testing.T, s store.Store) {
 	require.NoError(t, err)
 	put(t, s, "key", "1", 0)
 	require.NoError(t, s.Close())
-	ended(t, idle)
-	ended(t, unread)
+	awaitEnd(t, idle)
+	awaitEnd(t, unread)
 }

@@ -60,8 +60,8 @@ func Build(ctx context.Context, dir string) (string, error) {
 }
 
 func run(ctx context.Context, program string, args ...string) error {
-	if said, err := exec.CommandContext(ctx, program, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s %s: %w: %s", program, args[0], err, said)
+	if output, err := exec.CommandContext(ctx, program, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s %s: %w: %s", program, args[0], err, output)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func writeJSON(path string, content object) error {
 // given are the addresses that were handed out, and may not be in use yet.
 var given sync.Map
 
-// FreeAddress returns a local address on which nobody listens and which the system never assigns to an outgoing
+// FreeAddress returns a local address on which nothing listens and which the system never assigns to an outgoing
 // connection: a node that was down must find it free again, and nobody may connect to themselves there.
 func FreeAddress(ctx context.Context) (string, error) {
 	for range 100 {

@@ -50,27 +50,27 @@ func (w *world) aim(kind, count string, fault []string) {
 	w.aimed.left.Store(n)
 }
 
-// stepped is called by the manager's goroutines.
-func (w *world) stepped(kind string) {
+// handleStep is called by the manager's goroutines.
+func (w *world) handleStep(kind string) {
 	if t := w.armed.Load(); t != nil && t.kind == kind && t.left.Add(-1) == 0 {
 		t.sprung <- struct{}{}
 		<-t.over
 	}
 }
 
-func (w *world) steppedBy(e rebalance.Event) {
+func (w *world) handleStepEvent(e rebalance.Event) {
 	switch e := e.(type) {
 	case cluster.ChainChanged:
-		w.stepped(afterChain)
+		w.handleStep(afterChain)
 		if e.Bucket == w.buckets[0].Name && e.VB == 0 {
-			w.stepped(afterFirstChain)
+			w.handleStep(afterFirstChain)
 		}
 	case cluster.VBucketStateSet:
-		w.stepped(afterState)
+		w.handleStep(afterState)
 	case cluster.MoveStepped:
-		w.stepped(afterMove)
+		w.handleStep(afterMove)
 		if e.Step == cluster.StepTakeover {
-			w.stepped(afterTakeover)
+			w.handleStep(afterTakeover)
 		}
 	}
 }
@@ -82,12 +82,12 @@ type trappedStore struct {
 }
 
 func (s trappedStore) CompareAndSet(ctx context.Context, key string, value []byte, expected uint64) (uint64, error) {
-	defer s.w.stepped(afterWrite)
+	defer s.w.handleStep(afterWrite)
 	return s.Store.CompareAndSet(ctx, key, value, expected)
 }
 
-// trapped calls f with the trap armed, if one is set. f must not use the world.
-func (w *world) trapped(f func()) {
+// withTrap calls f with the trap armed, if one is set. f must not use the world.
+func (w *world) withTrap(f func()) {
 	t, done := w.aimed, make(chan struct{})
 	if t == nil {
 		f()
@@ -113,7 +113,7 @@ func (w *world) trapped(f func()) {
 // spring waits until the manager runs into the trap by itself, for 20 s at most.
 func (w *world) spring() {
 	t := w.aimed
-	w.trapped(func() {
+	w.withTrap(func() {
 		select {
 		case <-t.over:
 		case <-time.After(20 * time.Second):
@@ -122,20 +122,20 @@ func (w *world) spring() {
 }
 
 // randomAims is like [randomStory], but its second fault falls between two steps of an operation.
-func randomAims(dice *rand.Rand) (s shape, story []string, single bool) {
-	s = shape{nodes: 4 + dice.IntN(2), replicas: 1 + dice.IntN(3), agents: dice.IntN(6) > 0}
-	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
-	order, all := dice.Perm(s.nodes), strings.Join([]string{"n0", "n1", "n2", "n3", "n4"}[:s.nodes], " ")
+func randomAims(rng *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 4 + rng.IntN(2), replicas: 1 + rng.IntN(3), agents: rng.IntN(6) > 0}
+	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
+	order, all := rng.Perm(s.nodes), strings.Join([]string{"n0", "n1", "n2", "n3", "n4"}[:s.nodes], " ")
 	roles := strings.NewReplacer("A", fmt.Sprint("n", order[0]), "B", fmt.Sprint("n", order[1]), "EVERY", all)
 	add := func(steps string) { story = append(story, strings.Split(roles.Replace(steps), ", ")...) }
 
 	first, operation, kinds, most := pick("cut A", "cut A", "drop manager A", "kill A"), "spring", []string{afterWrite, afterChain, afterState}, 10
-	switch dice.IntN(5) {
+	switch rng.IntN(5) {
 	case 0, 1:
 		add(first + ", wait 8s")
 		operation = "shearpin failover A"
 	case 2: // the janitor excludes a replica, or a node is failed over automatically
-		if s.agents && dice.IntN(3) > 0 {
+		if s.agents && rng.IntN(3) > 0 {
 			add("auto after_s=5 max_nodes=3 rebuild_after_s=2")
 		}
 		add(first + ", wait " + pick("4s", "9s"))
@@ -159,8 +159,8 @@ func randomAims(dice *rand.Rand) (s shape, story []string, single bool) {
 		{"cut B", "kill B, join B"},
 		{"cut B", "kill-agent B, join B"},
 		{"cut EVERY", "stop-manager, mend-network, " + pick("wait 1ms", "cut A B", "kill B") + ", start-manager"},
-	}[dice.IntN(7)]
-	add(fmt.Sprintf("aim %s %d %s, %s, %s", kind, 1+dice.IntN(most), second[0], operation, second[1]))
+	}[rng.IntN(7)]
+	add(fmt.Sprintf("aim %s %d %s, %s, %s", kind, 1+rng.IntN(most), second[0], operation, second[1]))
 	add("wait 8s, " + pick("advice", "shearpin failover B") + ", wait 8s, advice")
 	return s, story, false
 }

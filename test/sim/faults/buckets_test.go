@@ -166,12 +166,12 @@ func (w *world) describeBuckets() string {
 }
 
 // randomBuckets returns an ordinary bucket, and one or two that may get in its way.
-func randomBuckets(dice *rand.Rand) []string {
+func randomBuckets(rng *rand.Rand) []string {
 	declared, others := []string{firstBucket}, []string{
 		"logs:replicas=0", "cache:ephemeral:replicas=0", "carts:ephemeral:replicas=1:full=70", "tokens:ephemeral",
 		"archive:replicas=1:full=70", "stock:files:replicas=2", "users:replicas=1:full=20",
 	}
-	for _, i := range dice.Perm(len(others))[:1+dice.IntN(2)] {
+	for _, i := range rng.Perm(len(others))[:1+rng.IntN(2)] {
 		declared = append(declared, others[i])
 	}
 	return declared
@@ -179,22 +179,22 @@ func randomBuckets(dice *rand.Rand) []string {
 
 // randomOutages is like [randomStory], but the buckets differ, and the cluster is left alone after
 // most faults.
-func randomOutages(dice *rand.Rand) (s shape, story []string, single bool) {
-	s = shape{nodes: 3 + dice.IntN(3), replicas: 1 + dice.IntN(2), agents: dice.IntN(8) > 0, declared: randomBuckets(dice)}
-	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
+func randomOutages(rng *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 3 + rng.IntN(3), replicas: 1 + rng.IntN(2), agents: rng.IntN(8) > 0, declared: randomBuckets(rng)}
+	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
 	add := func(node int, steps string) {
 		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", fmt.Sprint("n", node)), ", ")...)
 	}
 	everywhere := func(steps string) {
-		for _, node := range dice.Perm(s.nodes) {
+		for _, node := range rng.Perm(s.nodes) {
 			add(node, steps)
 		}
 	}
 	pause := func() {
-		moment := fmt.Sprintf("wait %dms", 1+dice.IntN(9000))
+		moment := fmt.Sprintf("wait %dms", 1+rng.IntN(9000))
 		add(0, pick("settle", "settle", "settle", moment, moment+", stop-manager, start-manager, settle"))
 	}
-	if s.agents && dice.IntN(6) > 0 {
+	if s.agents && rng.IntN(6) > 0 {
 		add(0, "auto after_s=5 rebuild_after_s=1 max_nodes="+pick("1", "2", "2")+" add_back_after_s="+pick("3", "3", "-1"))
 	}
 	faults := [][2]string{
@@ -209,8 +209,8 @@ func randomOutages(dice *rand.Rand) (s shape, story []string, single bool) {
 	if *program != "" { // a real disk has to be prepared
 		faults = faults[:len(faults)-1]
 	}
-	order, first, second := dice.Perm(s.nodes), faults[dice.IntN(len(faults))], faults[dice.IntN(len(faults))]
-	switch dice.IntN(8) {
+	order, first, second := rng.Perm(s.nodes), faults[rng.IntN(len(faults))], faults[rng.IntN(len(faults))]
+	switch rng.IntN(8) {
 	case 0: // all machines reboot twice, maybe with no writes in between
 		add(order[0], pick("wait 1ms", "kill N, start N, settle")+", clients "+pick("on", "off"))
 		for range 2 {
@@ -227,12 +227,12 @@ func randomOutages(dice *rand.Rand) (s shape, story []string, single bool) {
 			add(node, "start N, start-agent N, start-manager, wait "+pick("1ms", "5s"))
 		}
 	case 2: // a node crashes during a rebalance
-		add(order[1], fmt.Sprintf("start-rebalance N, wait %dms", 1+dice.IntN(600)))
-		add(order[dice.IntN(2)], "kill N, "+pick("start N", "settle, start N"))
+		add(order[1], fmt.Sprintf("start-rebalance N, wait %dms", 1+rng.IntN(600)))
+		add(order[rng.IntN(2)], "kill N, "+pick("start N", "settle, start N"))
 	default:
 		steps := []func(){func() { add(order[0], first[1]) }, func() { add(order[1], second[0]) }}
 		add(order[0], first[0])
-		for _, i := range dice.Perm(2)[:dice.IntN(3)] {
+		for _, i := range rng.Perm(2)[:rng.IntN(3)] {
 			pause()
 			steps[i]()
 		}

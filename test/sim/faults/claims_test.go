@@ -151,8 +151,8 @@ func (w *world) unusableByMetrics() (count int) {
 // unusable returns the vbuckets that clients can't read.
 func (w *world) unusable() []vbucket { return w.failing(w.allVBuckets(), 0, (*client).reads) }
 
-// unchecked reports whether the status says that a new leader has yet to compare a bucket's map with those on its nodes. No copy is polled until then.
-func (w *world) unchecked(bucket string) bool {
+// isUnchecked reports whether the status says that a new leader has yet to compare a bucket's map with those on its nodes. No copy is polled until then.
+func (w *world) isUnchecked(bucket string) bool {
 	return slices.ContainsFunc(w.status().Buckets, func(b rebalance.BucketStatus) bool {
 		return b.Name == bucket && strings.Contains(b.Hold, "none of the bucket's nodes has answered yet")
 	})
@@ -170,9 +170,9 @@ func (w *world) checkUnusable() {
 		for _, at := range w.allVBuckets() {
 			m := w.machines[w.activeOf(at)]
 			switch {
-			case m != nil && m.engine != nil && !m.frozen && !w.reaches(m.name), m != nil && (w.unresolved(m.name) || w.refusesLeader(m)):
+			case m != nil && m.engine != nil && !m.frozen && !w.reaches(m.name), m != nil && (w.isUnresolved(m.name) || w.refusesLeader(m)):
 				most++
-			case m != nil && m.engine != nil && !m.frozen && w.unchecked(at.bucket): // the manual states this limit
+			case m != nil && m.engine != nil && !m.frozen && w.isUnchecked(at.bucket): // the manual states this limit
 				most++
 			case slices.Contains(unusable, at):
 				least, most = least+1, most+1
@@ -305,17 +305,17 @@ func (w *world) checkReport(report *rebalance.FailoverReport, before map[vbucket
 		w.counts.claims.add("failover report")
 		promoted, shortened, notDurable := map[uint16]string{}, 0, 0
 		for vb := range uint16(vbuckets) {
-			was, is := before[vbucket{b.Name, vb}], w.chainOf(vbucket{b.Name, vb})
+			was, chain := before[vbucket{b.Name, vb}], w.chainOf(vbucket{b.Name, vb})
 			switch {
-			case is.Equal(was) || is.Active() == vbmap.Undefined:
-				assert.Equal(w.t, !is.Equal(was), slices.Contains(b.Lost, vb), "whether vb %d is reported as lost", vb)
+			case chain.Equal(was) || chain.Active() == vbmap.Undefined:
+				assert.Equal(w.t, !chain.Equal(was), slices.Contains(b.Lost, vb), "whether vb %d is reported as lost", vb)
 				continue
-			case is.Active() != was.Active():
-				promoted[vb] = is.Active()
+			case chain.Active() != was.Active():
+				promoted[vb] = chain.Active()
 			default:
 				shortened++
 			}
-			if len(is.Members()) <= len(is)/2 {
+			if len(chain.Members()) <= len(chain)/2 {
 				notDurable++
 			}
 		}

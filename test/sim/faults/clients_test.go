@@ -35,7 +35,7 @@ func (w *world) isLull() bool {
 type client struct {
 	*world
 	connections map[[2]string]*kv.Client
-	// only is the node to ask whatever the map says, or empty.
+	// only is the node to ask regardless of the map, or empty.
 	only    string
 	timeout time.Duration
 }
@@ -97,11 +97,11 @@ func (c *client) get(at vbucket, key string) error {
 
 // reads reports whether a vbucket serves reads, and has been admitted. With full eviction, an engine answers "not found" even before that.
 func (c *client) reads(at vbucket) bool {
-	return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound) && c.admitted(at)
+	return errors.Is(c.get(at, "no such key"), mcbp.StatusKeyNotFound) && c.isAdmitted(at)
 }
 
-// admitted asks with a command that changes nothing, and that an engine refuses until its admission.
-func (c *client) admitted(at vbucket) bool {
+// isAdmitted asks with a command that changes nothing, and that an engine refuses until its admission.
+func (c *client) isAdmitted(at vbucket) bool {
 	_, err := c.do(at, &mcbp.Packet{Opcode: mcbp.OpReplace, VBucket: at.vb, Extras: make([]byte, 8), Key: []byte("no such key")})
 	return errors.Is(err, mcbp.StatusKeyNotFound)
 }
@@ -118,7 +118,7 @@ func (c *client) write(at vbucket, level mcbp.DurabilityLevel) error {
 	node, err := c.do(at, request)
 	// A frozen node that wakes up after its failover still takes plain writes, until it is demoted. The manual says so.
 	if err == nil && (level != 0 || c.activeOf(at) == node) {
-		c.ledger.acknowledged(at, write{key: key, node: node, durable: level != 0, at: time.Now()})
+		c.ledger.recordAck(at, write{key: key, node: node, durable: level != 0, at: time.Now()})
 	}
 	return err
 }
@@ -144,8 +144,8 @@ func (w *world) startWriters() (stop func()) {
 	writers.Go(func() { w.writeWithOldMaps(ctx) })
 	if w.sessions {
 		w.restarts = make(chan string, w.nodes)
-		dice := rand.New(rand.NewPCG(w.dice.Uint64(), 0))
-		writers.Go(func() { w.keepSessions(ctx, dice) })
+		rng := rand.New(rand.NewPCG(w.rng.Uint64(), 0))
+		writers.Go(func() { w.keepSessions(ctx, rng) })
 	}
 	return func() {
 		cancel()
@@ -179,6 +179,6 @@ func (w *world) writeLast(m *machine) {
 	if len(actives) > 0 {
 		c := w.newClient()
 		defer c.close()
-		_ = c.write(actives[w.dice.IntN(len(actives))], mcbp.DurabilityMajority) // it may be impossible
+		_ = c.write(actives[w.rng.IntN(len(actives))], mcbp.DurabilityMajority) // it may be impossible
 	}
 }

@@ -89,7 +89,7 @@ func TestClocksALossAfterTheFailoverKeepsTheNodeOut(t *testing.T) {
 		w.loseWrites()
 		w.step("join n1")
 		elapse(15 * time.Second)
-		require.Equal(w.t, []string{"n1"}, w.failedOver())
+		require.Equal(w.t, []string{"n1"}, w.failedOverNodes())
 		assert.Contains(w.t, w.status().Returns[0].Obstacle, "may have been lost")
 	})
 }

@@ -59,7 +59,7 @@ func (s shape) header() string {
 type world struct {
 	shape
 	t      *testing.T
-	dice   *rand.Rand
+	rng    *rand.Rand
 	net    *memnet.Network
 	wiring wiring
 	around *surroundings
@@ -80,8 +80,8 @@ type world struct {
 
 	// autoFailover is in the configuration of each manager.
 	autoFailover rebalance.AutoFailoverSettings
-	// hear gets the events of each manager. It may be nil.
-	hear func(rebalance.Event)
+	// onEvent gets the events of each manager. It may be nil.
+	onEvent func(rebalance.Event)
 
 	// aimed is the trap that has been set, if any. The manager only sees it while it is armed.
 	aimed *trap
@@ -144,7 +144,7 @@ func (m *machine) agentAddr() string { return m.name + ":11299" }
 // newWorld returns a healthy cluster. Its log is shown if the test fails.
 func newWorld(t *testing.T, s shape, seed uint64, counts *counts) *world {
 	w := &world{
-		shape: s, t: t, dice: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, usualLatency), machines: map[string]*machine{},
+		shape: s, t: t, rng: rand.New(rand.NewPCG(seed, 2)), net: memnet.New(seed, usualLatency), machines: map[string]*machine{},
 		store: store.NewMemory(), wiring: newWiring(), around: newSurroundings(), ledger: newLedger(), counts: counts,
 	}
 	var log bytes.Buffer
@@ -176,7 +176,7 @@ func (w *world) close() {
 	w.stopManager()
 	for _, m := range w.machines {
 		w.killAgent(m)
-		w.mendDisk(m)
+		w.healDisk(m)
 		if m.engine != nil {
 			assert.NoError(w.t, m.engine.Close())
 		}
@@ -202,7 +202,7 @@ func (w *world) stopEngine(m *machine) {
 	if m.engine == nil {
 		return
 	}
-	w.ledger.failed(m.name, time.Now())
+	w.ledger.recordFailure(m.name, time.Now())
 	require.NoError(w.t, m.engine.Close())
 	m.engine, m.frozen = nil, false
 	m.hasExited.Store(true)
@@ -218,7 +218,7 @@ func (w *world) killEngine(m *machine) {
 		if embedded, ok := m.engine.(*kvnode.Node); ok {
 			embedded.SetDiskRate(kvnode.DiskStalled)
 		}
-		elapse(time.Duration(w.dice.Int64N(int64(time.Second))))
+		elapse(time.Duration(w.rng.Int64N(int64(time.Second))))
 		w.writeLast(m)
 	}
 	w.crashEngine(m)
@@ -270,7 +270,7 @@ func (w *world) freeze(m *machine, frozen bool) {
 	case m.engine == nil:
 		return
 	case frozen:
-		w.ledger.failed(m.name, time.Now())
+		w.ledger.recordFailure(m.name, time.Now())
 		m.engine.Pause()
 	default:
 		m.engine.Resume()
@@ -363,9 +363,9 @@ func (w *world) startManager() {
 	require.NoError(w.t, err)
 	w.manager, w.endLease = manager, func() { close(lease.lost) }
 	manager.Events().Hear(w.auditor())
-	manager.Events().Hear(w.steppedBy)
-	if w.hear != nil {
-		manager.Events().Hear(w.hear)
+	manager.Events().Hear(w.handleStepEvent)
+	if w.onEvent != nil {
+		manager.Events().Hear(w.onEvent)
 	}
 }
 

@@ -24,7 +24,7 @@
 //   - A bucket serves, and takes durable writes, if its own copies allow that. The exceptions are
 //     cluster-wide refusals, impaired disks and links, and work that is left to the operator.
 //   - Any other outage has a true reason in the status, and advice that ends it, even if a machine
-//     is lost for good.
+//     is permanently lost.
 //   - No loss is reported after only clean stops of persistent buckets. This is checked at all times.
 //
 // The checks allow for two limits that the manual states. A failover may be refused if the node was lost together with the manager, during a move

@@ -65,7 +65,7 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 				change, err := w.manager.FlushBucket(w.t.Context(), firstBucket, rebalance.DiscardDocuments())
 				require.NoError(w.t, err)
 				assert.Equal(w.t, []string{"n3"}, change.Waiting)
-				w.ledger.warnedOfAll(firstBucket, 0, 1, 2, 3)
+				w.ledger.recordWarningForAll(firstBucket, 0, 1, 2, 3)
 				w.recover()
 				for _, node := range w.names {
 					assert.Zero(w.t, w.oldCopiesOn(node), node)
@@ -81,7 +81,7 @@ func TestABucketIsErasedWhileAMachineIsDown(t *testing.T) {
 				assert.Equal(w.t, []string{"n3"}, change.Waiting)
 				w.tell("start n3", "start-agent n3", "mend-network")
 				elapse(30 * time.Second)
-				if w.failedOver() != nil {
+				if w.failedOverNodes() != nil {
 					require.NoError(w.t, w.manager.AddBack(w.t.Context(), "n3"))
 				}
 				require.NoError(w.t, w.manager.CreateBucket(w.t.Context(), rebalance.BucketConfig{Name: firstBucket, VBuckets: vbuckets, Replicas: 1}))

@@ -131,7 +131,7 @@ func (w *world) step(line string) (outcome string) {
 	case "join":
 		w.join(words[1:])
 	case "mend-network":
-		w.mendNetwork()
+		w.healNetwork()
 	case "latency":
 		d, err := time.ParseDuration(words[1])
 		require.NoError(w.t, err)
@@ -160,7 +160,7 @@ func (w *world) step(line string) (outcome string) {
 	case "small-disk":
 		w.shrinkDisk(m)
 	case "mend-disk":
-		w.mendDisk(m)
+		w.healDisk(m)
 	case "hang-consumers", "unhang-consumers":
 		w.deafen(m, words[0] == "hang-consumers")
 	case "fail-read":
@@ -213,7 +213,7 @@ func (w *world) step(line string) (outcome string) {
 	case "status":
 		return w.describe()
 	case "found":
-		return w.found(words[1], m.name)
+		return w.describeRecoverable(words[1], m.name)
 	default:
 		return w.surround(words)
 	}
@@ -300,13 +300,13 @@ func TestRandomFaults(t *testing.T) {
 			} else if *unattended {
 				invent = randomOutages
 			}
-			dice := rand.New(rand.NewPCG(seed, 0))
-			s, story, single := invent(dice)
+			rng := rand.New(rand.NewPCG(seed, 0))
+			s, story, single := invent(rng)
 			if s.sessions = true; *misreads {
-				story, single = withFailingReads(dice, s, story), false
+				story, single = withFailingReads(rng, s, story), false
 			}
 			if *slowness {
-				story = withSlowness(dice, s, story)
+				story = withSlowness(rng, s, story)
 			}
 			if s.young = seed%3 == 0; s.young && slices.Contains(story[:slices.Index(story, "wait 8s")+1], "stop-manager") {
 				single = false // no agent has polled the active yet, so the failover may be refused. The manual says so
@@ -327,13 +327,13 @@ func TestRandomFaults(t *testing.T) {
 }
 
 // randomStory returns three or four faults. single means that the first is the loss of a node, followed by the advice of the status.
-func randomStory(dice *rand.Rand) (s shape, story []string, single bool) {
-	s = shape{nodes: 3 + dice.IntN(2), replicas: 1 + dice.IntN(2), agents: dice.IntN(2) == 0}
-	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
+func randomStory(rng *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 3 + rng.IntN(2), replicas: 1 + rng.IntN(2), agents: rng.IntN(2) == 0}
+	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
 	add := func(node, steps string) {
 		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", node), ", ")...)
 	}
-	node := func() string { return fmt.Sprint("n", dice.IntN(s.nodes)) }
+	node := func() string { return fmt.Sprint("n", rng.IntN(s.nodes)) }
 	losses := []string{"kill N", "kill N, kill-agent N", "freeze N", "stop N"}
 	faults := slices.Concat(losses, []string{
 		"kill N, start N", "stop N, start N", "kill N, wipe N, start N", "stop N, restore N, start N", "stop-manager",
@@ -346,10 +346,10 @@ func randomStory(dice *rand.Rand) (s shape, story []string, single bool) {
 		add(fmt.Sprint("n", i), "save N")
 	}
 	var troubled []string
-	for i := range 3 + dice.IntN(2) {
+	for i := range 3 + rng.IntN(2) {
 		n := node()
 		troubled = append(troubled, n)
-		if i == 0 && dice.IntN(3) == 0 {
+		if i == 0 && rng.IntN(3) == 0 {
 			single = true
 			add(n, pick(losses...)+", wait 8s, advice")
 			continue

@@ -55,8 +55,8 @@ func (w *world) startRebalance() *rebalance.Run {
 	return run
 }
 
-// completed waits for a rebalance that must build one copy of each vbucket.
-func (w *world) completed(run *rebalance.Run) []rebalance.CopyReport {
+// awaitCopies waits for a rebalance that must build one copy of each vbucket.
+func (w *world) awaitCopies(run *rebalance.Run) []rebalance.CopyReport {
 	report, err := run.Wait(w.t.Context())
 	require.NoError(w.t, err)
 	require.NoError(w.t, report.Err)
@@ -112,7 +112,7 @@ func TestACopyWhoseFilesFailIsBuiltByDCP(t *testing.T) {
 			t.Parallel()
 			withFiles(t, len(name)%2 == 0, func(w *world) {
 				w.addRule(test.rule)
-				for _, built := range w.completed(w.startRebalance()) {
+				for _, built := range w.awaitCopies(w.startRebalance()) {
 					if test.why == "" {
 						assert.Equal(w.t, rebalance.CopyFiles, built.By, built.NoFiles)
 						assert.Positive(w.t, built.Bytes)
@@ -145,7 +145,7 @@ func TestANodeDownloadsOneFileAtATime(t *testing.T) {
 			}
 		}
 		assert.Equal(w.t, 1, most)
-		w.completed(run)
+		w.awaitCopies(run)
 	})
 }
 
@@ -168,7 +168,7 @@ func TestADownloadThatHangsIsLeftRunningAndCounted(t *testing.T) {
 		for _, m := range w.machines {
 			w.net.Stall("engine-"+target, m.addr(), true)
 		}
-		for _, built := range w.completed(w.startRebalance()) {
+		for _, built := range w.awaitCopies(w.startRebalance()) {
 			if built.Node == target {
 				assert.Contains(w.t, built.NoFiles, "no progress")
 			}
@@ -210,7 +210,7 @@ func TestOldSnapshotsAreNotCopied(t *testing.T) {
 	t.Parallel()
 	withFiles(t, false, func(w *world) {
 		run, old := w.leaveOldSnapshots()
-		assert.Greater(w.t, w.completed(run)[0].Bytes, old)
+		assert.Greater(w.t, w.awaitCopies(run)[0].Bytes, old)
 	})
 }
 
@@ -219,7 +219,7 @@ func TestAnEngineThatHangsOnAReleaseIsNamed(t *testing.T) {
 	withFiles(t, false, func(w *world) {
 		run, _ := w.leaveOldSnapshots()
 		rules := w.addRule(fault.Rule{Match: frames(mcbp.OpReleaseSnapshot, fault.Received), Do: fault.NoAnswer{}})
-		assert.Contains(w.t, w.completed(run)[0].NoFiles, "only a restart of the engine helps")
+		assert.Contains(w.t, w.awaitCopies(run)[0].NoFiles, "only a restart of the engine helps")
 		for _, rule := range rules {
 			rule.Remove()
 		}

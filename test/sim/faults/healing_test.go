@@ -61,7 +61,7 @@ type chaos struct {
 	struck map[string]bool
 
 	mu sync.Mutex
-	// failedOver are the nodes that the script has yet to add back.
+	// failedOverNodes are the nodes that the script has yet to add back.
 	failedOver []string
 	// wellSince is when each node's last fault ended, and far in the future during one.
 	wellSince map[string]time.Time
@@ -71,14 +71,14 @@ type chaos struct {
 const noticeTime = 5 * time.Second
 
 func (c *chaos) run() {
-	c.hear = c.event
+	c.onEvent = c.event
 	c.manager.Events().Hear(c.event)
 	c.automate([]string{"after_s=10", "rebuild_after_s=10"})
 	stopWriters, stopStale := c.startWriters(), c.startStaleWriter()
 	for end := time.Now().Add(*healingTime); time.Now().Before(end); {
 		elapse(c.between(6*time.Second, 15*time.Second))
 		undo := []func(){c.strike()}
-		for c.dice.IntN(3) == 0 && len(undo) < 3 {
+		for c.rng.IntN(3) == 0 && len(undo) < 3 {
 			elapse(c.between(3*time.Second, 25*time.Second))
 			undo = append(undo, c.strike())
 		}
@@ -95,7 +95,7 @@ func (c *chaos) run() {
 }
 
 func (c *chaos) between(least, most time.Duration) time.Duration {
-	return least + time.Duration(c.dice.Int64N(int64(most-least)))
+	return least + time.Duration(c.rng.Int64N(int64(most-least)))
 }
 
 // strike injects a fault, and returns the function that ends it.
@@ -115,7 +115,7 @@ func (c *chaos) strike() (end func()) {
 		{"drop manager N", "mend manager N", true},
 		{"stop-manager, wait 7s, start-manager", "wait 1ms", false},
 	}
-	f, name := faults[c.dice.IntN(len(faults))], c.names[c.dice.IntN(len(c.names))]
+	f, name := faults[c.rng.IntN(len(faults))], c.names[c.rng.IntN(len(c.names))]
 	if c.struck[name] {
 		return func() {}
 	}
@@ -228,7 +228,7 @@ func (c *chaos) serves(node string, at vbucket) bool {
 	return slices.Contains(c.serversOf(at.bucket), node)
 }
 
-// account gives each lost write its reason. The ledger has already failed the test for those that were lost in silence.
+// account gives each lost write its reason. The ledger has already failed the test for those that were lost silently.
 func (c *chaos) account() {
 	for _, writes := range c.ledger.writes {
 		for _, w := range writes {

@@ -18,8 +18,8 @@ import (
 // In these stories clients only write when a step says so. Steady writes would hide the cases: they
 // complete snapshots, prove that files are recent, and make a replica replace any crashed active.
 
-// tellIdle runs a story whose lines are steps, or "STEP -> TEXT" if the outcome must end with TEXT.
-func tellIdle(t *testing.T, s shape, story string) {
+// runIdleStory runs a story whose lines are steps, or "STEP -> TEXT" if the outcome must end with TEXT.
+func runIdleStory(t *testing.T, s shape, story string) {
 	t.Helper()
 	long.Only(t)
 	t.Parallel()
@@ -27,7 +27,7 @@ func tellIdle(t *testing.T, s shape, story string) {
 		w := newWorld(t, s, 1, new(counts))
 		defer func() { // an engine can't stop cleanly on a full disk
 			for _, m := range w.machines {
-				w.mendDisk(m)
+				w.healDisk(m)
 			}
 		}()
 		for line := range strings.Lines(strings.TrimSpace(story)) {
@@ -126,7 +126,7 @@ func threeNodes(bucket string) shape {
 
 // One move hangs, so that the rebalance is still running when the others have given n1 new replicas.
 func TestAnEphemeralActiveCrashesDuringARebalanceWithAWriteOnItsWay(t *testing.T) {
-	tellIdle(t, threeNodes("orders:ephemeral"), `
+	runIdleStory(t, threeNodes("orders:ephemeral"), `
 		write, idle 6s, drop n1 n2, await-poll, start-rebalance n2, idle 1s
 		withhold n1, crash n1, deliver, mend-network, start n1, idle 25s, buckets -> `+allWell)
 }
@@ -157,7 +157,9 @@ func TestAnEngineRestartsOnAFullDisk(t *testing.T) {
 		"after a clean stop": `stop n1, fail-disk n1, start n1, idle 10s, buckets -> some reads, some durable writes
 			mend-disk n1, idle 15s, buckets -> ` + allWell,
 	} {
-		t.Run(name, func(t *testing.T) { tellIdle(t, threeNodes("orders"), strings.ReplaceAll(prepare+story, "\n\n", "\n")) })
+		t.Run(name, func(t *testing.T) {
+			runIdleStory(t, threeNodes("orders"), strings.ReplaceAll(prepare+story, "\n\n", "\n"))
+		})
 	}
 }
 
@@ -183,20 +185,20 @@ func TestCleanStopsRaiseNoAlarm(t *testing.T) {
 			stop without-actives, start n0, idle 15s
 			` + reboot + reboot,
 	} {
-		t.Run(name, func(t *testing.T) { tellIdle(t, threeNodes("orders"), "write, idle 12s\n"+story+"usable -> true") })
+		t.Run(name, func(t *testing.T) { runIdleStory(t, threeNodes("orders"), "write, idle 12s\n"+story+"usable -> true") })
 	}
 }
 
 // No manager has seen the writes that the older files lack, so only the late peers can reveal them.
 func TestOlderFilesAreFoundAlthoughThePeersBootLater(t *testing.T) {
-	tellIdle(t, threeNodes("orders"), `
+	runIdleStory(t, threeNodes("orders"), `
 		write, idle 12s, stop n0, save n0, start n0, idle 12s, stop-manager, write, idle 6s, halt n0, halt n1, halt n2, restore n0
 		boot n0, start-manager, idle 12s, boot n1, boot n2, idle 15s, usable -> true`)
 }
 
 // Neither a manager nor a replica has seen the writes that the older files lack.
 func TestOlderFilesAreFoundWithoutReplicas(t *testing.T) {
-	tellIdle(t, threeNodes("orders"), `
+	runIdleStory(t, threeNodes("orders"), `
 		write, idle 12s, shearpin failover n1 -> ok
 		idle 12s, stop n0, save n0, start n0, idle 12s, stop-manager, write, idle 6s, stop n0, restore n0
 		start n0, start-manager, idle 15s, buckets -> a possible loss`)
@@ -206,7 +208,7 @@ func TestAMachineStaysDeadAfterAPowerFailure(t *testing.T) {
 	t.Parallel()
 	for replicas := 1; replicas <= 2; replicas++ {
 		t.Run(fmt.Sprint(replicas, " replicas"), func(t *testing.T) {
-			tellIdle(t, shape{nodes: 3, replicas: replicas, agents: true, declared: []string{"orders"}}, `
+			runIdleStory(t, shape{nodes: 3, replicas: replicas, agents: true, declared: []string{"orders"}}, `
 				auto after_s=5, write, idle 12s, stop-manager, crash n0, crash n1, crash n2, halt n0, halt n1, halt n2
 				boot n0, boot n1, start-manager, idle 25s, usable -> false
 				status -> advice: shearpin failover n2 --allow-unsafe --check

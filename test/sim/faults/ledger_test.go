@@ -59,7 +59,7 @@ func (l *ledger) newKey() string {
 	return fmt.Sprint("key-", l.keys)
 }
 
-func (l *ledger) acknowledged(in vbucket, w write) {
+func (l *ledger) recordAck(in vbucket, w write) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.writes[in] = append(l.writes[in], w)
@@ -71,11 +71,13 @@ func (l *ledger) in(at vbucket) []write {
 	return slices.Clone(l.writes[at])
 }
 
-func (l *ledger) failed(node string, at time.Time) { l.failures[node] = append(l.failures[node], at) }
+func (l *ledger) recordFailure(node string, at time.Time) {
+	l.failures[node] = append(l.failures[node], at)
+}
 
-func (l *ledger) isolated(node string, cut bool, at time.Time) {
+func (l *ledger) recordIsolation(node string, cut bool, at time.Time) {
 	if l.cuts[node] = append(l.cuts[node], at); cut {
-		l.failed(node, at)
+		l.recordFailure(node, at)
 	}
 }
 
@@ -90,7 +92,7 @@ func (l *ledger) cutOff(w write) bool {
 	return before%2 == 1
 }
 
-func (l *ledger) warned(bucket string, losses ...rebalance.PossibleLoss) {
+func (l *ledger) recordWarning(bucket string, losses ...rebalance.PossibleLoss) {
 	for _, loss := range losses {
 		for _, vb := range loss.VBuckets {
 			l.warnings[vbucket{bucket, vb}] = append(l.warnings[vbucket{bucket, vb}], loss.Since)
@@ -98,9 +100,9 @@ func (l *ledger) warned(bucket string, losses ...rebalance.PossibleLoss) {
 	}
 }
 
-// warnedOfAll records a warning that any document of some vbuckets may be lost.
-func (l *ledger) warnedOfAll(bucket string, vbs ...uint16) {
-	l.warned(bucket, rebalance.PossibleLoss{Since: cluster.Unwatched, VBuckets: vbs})
+// recordWarningForAll records a warning that any document of some vbuckets may be lost.
+func (l *ledger) recordWarningForAll(bucket string, vbs ...uint16) {
+	l.recordWarning(bucket, rebalance.PossibleLoss{Since: cluster.Unwatched, VBuckets: vbs})
 }
 
 // missing takes a write out of the ledger. It reports whether a warning had named the write, and whether one had to.
@@ -123,7 +125,7 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 			unread = append(unread, at)
 			continue
 		}
-		if !c.admitted(at) { // its reads may be stale, and the manager has yet to judge it
+		if !c.isAdmitted(at) { // its reads may be stale, and the manager has yet to judge it
 			unread = append(unread, at)
 			continue
 		}
@@ -142,8 +144,8 @@ func (w *world) findMissing() (missing map[vbucket][]write, unread []vbucket) {
 	return missing, unread
 }
 
-// found says whether the lost durable writes that a node had acknowledged can be read again. It leaves out the node's last moments.
-func (w *world) found(bucket, node string) string {
+// describeRecoverable says whether the lost durable writes that a node had acknowledged can be read again. It leaves out the node's last moments.
+func (w *world) describeRecoverable(bucket, node string) string {
 	c := w.newClient()
 	defer c.close()
 	back, missing := 0, 0
@@ -161,7 +163,7 @@ func (w *world) found(bucket, node string) string {
 	return fmt.Sprintf("lost writes are back: %v, missing: %v", back > 0, missing > 0)
 }
 
-// judge fails the test for writes that are lost in silence.
+// judge fails the test for writes that are lost silently.
 func (w *world) judge(missing map[vbucket][]write) {
 	for at, writes := range missing {
 		var silent []string

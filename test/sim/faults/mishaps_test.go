@@ -59,7 +59,7 @@ func (w *world) killInTakeover(m *machine) {
 	require.False(w.t, slices.ContainsFunc(w.allVBuckets(), func(at vbucket) bool { return w.activeOf(at) == m.name }), "the move has gone too far")
 }
 
-// deafen makes an engine stop reading from the connections of its DCP consumers, or lets it go on.
+// deafen makes an engine stop reading from the connections of its DCP consumers, or lets it continue.
 func (w *world) deafen(m *machine, deaf bool) {
 	m.consumersHang = deaf
 	if engine, ok := m.engine.(*realEngine); ok {
@@ -105,8 +105,8 @@ func (w *world) shrinkDisk(m *machine) {
 	w.stopEngine(m)
 	w.saveFiles(m)
 	data := filepath.Join(m.dir, "data")
-	said, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", data).CombinedOutput()
-	require.NoError(w.t, err, "%s", said)
+	output, err := exec.Command("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", data).CombinedOutput()
+	require.NoError(w.t, err, "%s", output)
 	w.t.Cleanup(func() { assert.NoError(w.t, exec.Command("umount", "--lazy", data).Run()) })
 	require.NoError(w.t, os.CopyFS(data, os.DirFS(m.saved)))
 	m.ballast = filepath.Join(data, "ballast")
@@ -116,7 +116,7 @@ func (w *world) shrinkDisk(m *machine) {
 // failDisk fills the disk of a machine.
 func (w *world) failDisk(m *machine) {
 	m.diskFails = true
-	w.ledger.failed(m.name, time.Now())
+	w.ledger.recordFailure(m.name, time.Now())
 	if *program == "" {
 		var err error
 		m.badDisk, err = m.faults.Add(fault.Rule{Do: fault.FullDisk{}})
@@ -127,8 +127,8 @@ func (w *world) failDisk(m *machine) {
 	require.ErrorIs(w.t, os.WriteFile(m.ballast, make([]byte, 64<<20), 0o600), syscall.ENOSPC)
 }
 
-// mendDisk does nothing unless the disk is full.
-func (w *world) mendDisk(m *machine) {
+// healDisk does nothing unless the disk is full.
+func (w *world) healDisk(m *machine) {
 	m.diskFails = false
 	if m.badDisk != nil {
 		m.badDisk.Remove()

@@ -68,7 +68,7 @@ func (w *world) join(names []string) {
 	w.rewire()
 }
 
-func (w *world) mendNetwork() {
+func (w *world) healNetwork() {
 	w.wiring = newWiring()
 	w.rewire()
 }
@@ -133,23 +133,23 @@ func (w *world) updateIsolation(m *machine) {
 func (w *world) isolate(m *machine, isolated bool, since time.Time) {
 	if isolated != m.isolated {
 		m.isolated = isolated
-		w.ledger.isolated(m.name, isolated, since)
+		w.ledger.recordIsolation(m.name, isolated, since)
 	}
 }
 
 // randomPartitions is like [randomStory], but most faults are in the network, and the cluster may be busy.
-func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
-	s = shape{nodes: 4 + dice.IntN(2), replicas: 1 + dice.IntN(3), agents: dice.IntN(6) > 0}
-	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
-	order := dice.Perm(s.nodes)
+func randomPartitions(rng *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 4 + rng.IntN(2), replicas: 1 + rng.IntN(3), agents: rng.IntN(6) > 0}
+	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
+	order := rng.Perm(s.nodes)
 	last := fmt.Sprint("n", s.nodes-1)
 	add := func(steps string) { // A, B and C are the first three nodes in order, in any role, so that faults meet
-		roles := dice.Perm(3)
+		roles := rng.Perm(3)
 		name := func(role int) string { return fmt.Sprint("n", order[roles[role]]) }
 		story = append(story, strings.Split(strings.NewReplacer("A", name(0), "B", name(1), "C", name(2)).Replace(steps), ", ")...)
 	}
-	moment := fmt.Sprintf("wait %dms", 1+dice.IntN(300))
-	switch dice.IntN(8) {
+	moment := fmt.Sprintf("wait %dms", 1+rng.IntN(300))
+	switch rng.IntN(8) {
 	case 0:
 		add("maintenance on")
 	case 1, 2: // a node leaves
@@ -164,7 +164,7 @@ func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 	automatic := len(story) > 0 && strings.HasPrefix(story[0], "auto")
 	switch {
 	case automatic:
-	case dice.IntN(4) == 0:
+	case rng.IntN(4) == 0:
 		losses := []string{"cut A", "freeze A", "kill A", "kill A, kill-agent A"}
 		if s.agents && s.replicas > 1 { // otherwise no third node hears the active
 			losses = append(losses, "stop-manager, cut A, kill A, kill-agent A, wait 6s, start-manager")
@@ -173,20 +173,20 @@ func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 		// A manager that stops during a move may leave a new active without streams, so that its replicas are not in sync. The manual says so.
 		moving := slices.ContainsFunc(story, func(step string) bool { return strings.HasPrefix(step, "start-rebalance") })
 		single = !moving || !slices.Contains(story, "stop-manager")
-	case s.agents && dice.IntN(3) == 0:
+	case s.agents && rng.IntN(3) == 0:
 		add("auto after_s=5 max_nodes=3 rebuild_after_s=5")
 	}
 	faults := []string{"drop manager A", "drop manager A", "slow manager A", "slow-sending manager A", "cut A", "cut A B", "kill A, kill-agent A", "stop-manager"}
 	if s.agents {
 		faults = append(faults, "drop A B", "drop A B, drop C B", "drop A A", "slow A B", "slow A B, slow C B", "slow A", "slow-sending A B")
 	}
-	for range 2 + dice.IntN(2) {
-		if dice.IntN(4) == 0 {
-			add(randomLinks(dice, s))
+	for range 2 + rng.IntN(2) {
+		if rng.IntN(4) == 0 {
+			add(randomLinks(rng, s))
 		} else {
 			add(pick(faults...))
 		}
-		add("wait " + pick("1s", "4s", "8s", "20s", "30s", fmt.Sprint(1+dice.IntN(40_000), "ms")))
+		add("wait " + pick("1s", "4s", "8s", "20s", "30s", fmt.Sprint(1+rng.IntN(40_000), "ms")))
 		add(pick("wait 1ms", "wait 1ms", "advice", "advice", "shearpin failover A", "shearpin failover A B", "start-manager",
 			"mend manager, fast manager, join A B, wait 6s", "mend-network, wait 6s"))
 	}
@@ -194,14 +194,14 @@ func randomPartitions(dice *rand.Rand) (s shape, story []string, single bool) {
 }
 
 // randomLinks returns steps that cut or slow down any two to six routes.
-func randomLinks(dice *rand.Rand, s shape) string {
-	steps := make([]string, 2+dice.IntN(5))
+func randomLinks(rng *rand.Rand, s shape) string {
+	steps := make([]string, 2+rng.IntN(5))
 	for i := range steps {
 		from := managerHost
-		if n := dice.IntN(s.nodes + 1); s.agents && n < s.nodes {
+		if n := rng.IntN(s.nodes + 1); s.agents && n < s.nodes {
 			from = fmt.Sprint("n", n)
 		}
-		steps[i] = fmt.Sprintf("%s %s n%d", []string{"drop", "drop", "slow", "slow-sending"}[dice.IntN(4)], from, dice.IntN(s.nodes))
+		steps[i] = fmt.Sprintf("%s %s n%d", []string{"drop", "drop", "slow", "slow-sending"}[rng.IntN(4)], from, rng.IntN(s.nodes))
 	}
 	return strings.Join(steps, ", ")
 }

@@ -31,7 +31,7 @@ func (w *world) status() rebalance.Status {
 		w.checkNoFalseLoss(b)
 		for _, loss := range b.Losses {
 			if !slices.ContainsFunc(w.afterwards, loss.Found.Equal) {
-				w.ledger.warned(b.Name, loss)
+				w.ledger.recordWarning(b.Name, loss)
 			}
 		}
 	}
@@ -39,7 +39,7 @@ func (w *world) status() rebalance.Status {
 	return status
 }
 
-// check audits the ledger. Losses that no command caused are in the status before clients are let in, so it is read first.
+// check audits the ledger. Losses that no command caused are in the status before clients are admitted, so it is read first.
 func (w *world) check() (unread []vbucket) {
 	missing, unread := w.findMissing()
 	if w.manager != nil {
@@ -52,13 +52,13 @@ func (w *world) check() (unread []vbucket) {
 // followAdvice enters the first command that is recommended for a vbucket that needs a decision, or else for the cluster. It returns the outcome.
 func (w *world) followAdvice() (outcome string) {
 	for range 10 {
-		command := w.advised()
+		command := w.advisedCommand()
 		if command == "" {
 			return "no command is advised"
 		}
 		w.check()
 		checkHarmless := w.probe()
-		if w.advised() == command { // the audit and the probes take time, and advice is only valid for the present
+		if w.advisedCommand() == command { // the audit and the probes take time, and advice is only valid for the present
 			outcome = w.enter(strings.Fields(command)[1:])
 			w.counts.events.add("advised: " + particulars.ReplaceAllString(command, "#") + ": " + outcome)
 			checkHarmless(command)
@@ -69,8 +69,8 @@ func (w *world) followAdvice() (outcome string) {
 	return ""
 }
 
-// advised returns that command, or "".
-func (w *world) advised() string {
+// advisedCommand returns that command, or "".
+func (w *world) advisedCommand() string {
 	for _, a := range w.advice() {
 		// The operator has no new machine, and a check changes nothing.
 		if a.Command != "" && !strings.Contains(a.Command, "NAME=") && !strings.HasSuffix(a.Command, "--check") {
@@ -117,7 +117,7 @@ func (w *world) enter(words []string) string {
 		err = w.manager.AddBack(ctx, words[1])
 	case words[0] == "promote":
 		vb, _ := strconv.Atoi(words[2])
-		w.ledger.warnedOfAll(words[1], uint16(vb)) // the advice warns that changes which only the other copies have are lost
+		w.ledger.recordWarningForAll(words[1], uint16(vb)) // the advice warns that changes which only the other copies have are lost
 		err = w.manager.Promote(ctx, words[1], uint16(vb), words[3])
 	case words[0] == "promote-kept":
 		err = w.promoteKept(ctx, words[1], words[2])
@@ -162,12 +162,12 @@ func (w *world) failOver(ctx context.Context, request rebalance.FailoverRequest)
 	}
 	var report *rebalance.FailoverReport
 	var err error
-	w.trapped(func() { report, err = w.manager.Failover(ctx, request) })
+	w.withTrap(func() { report, err = w.manager.Failover(ctx, request) })
 	if err != nil {
 		return err
 	}
 	for _, node := range request.Nodes { // for a node that is alive, the hard failover is the fault
-		w.ledger.failed(node, began)
+		w.ledger.recordFailure(node, began)
 		if m := w.machines[node]; !w.reaches(node) {
 			m.abandoned = true
 			w.isolate(m, true, began)
@@ -197,8 +197,8 @@ func (w *world) failOverUnsafely(ctx context.Context, nodes []string) error {
 	}
 	w.unsafe.Store(true)
 	for _, b := range forecast.Buckets {
-		w.ledger.warned(b.Name, b.Losses...)
-		w.ledger.warnedOfAll(b.Name, slices.Concat(b.Lost, slices.Collect(maps.Keys(b.Overruled)), slices.Collect(maps.Keys(b.HalfBuilt)))...)
+		w.ledger.recordWarning(b.Name, b.Losses...)
+		w.ledger.recordWarningForAll(b.Name, slices.Concat(b.Lost, slices.Collect(maps.Keys(b.Overruled)), slices.Collect(maps.Keys(b.HalfBuilt)))...)
 	}
 	return w.failOver(ctx, request)
 }
@@ -210,7 +210,7 @@ func (w *world) promoteKept(ctx context.Context, bucket, node string) error {
 		return err
 	}
 	for _, c := range question.Copies {
-		w.ledger.warnedOfAll(bucket, c.VB)
+		w.ledger.recordWarningForAll(bucket, c.VB)
 	}
 	_, err := w.manager.PromoteKept(ctx, bucket, rebalance.KeptPromotion{Node: node, Confirm: true})
 	return err
@@ -326,14 +326,14 @@ func (w *world) maintain(on bool) {
 
 // recover ends all faults and follows the advice, until every document can be read and every vbucket takes durable writes.
 func (w *world) recover() {
-	w.mendNetwork()
-	w.mendSurroundings()
-	w.mendSlowness()
+	w.healNetwork()
+	w.healSurroundings()
+	w.healSlowness()
 	for _, name := range w.names {
 		m := w.machines[name]
 		w.startEngine(m)
 		w.freeze(m, false)
-		w.mendDisk(m)
+		w.healDisk(m)
 		w.deafen(m, false)
 		w.startAgent(m)
 	}

@@ -51,7 +51,7 @@ func TestANodeThatWasLeavingDoesNotReturn(t *testing.T) {
 			assert.Empty(t, w.withoutReplica())
 			assert.Equal(t, advised+": ok", w.followAdvice())
 			assert.Equal(t, advised == remove, len(w.status().Members) == 3)
-			assert.NotEqual(t, advised, w.advised())
+			assert.NotEqual(t, advised, w.advisedCommand())
 		})
 	}
 }
@@ -71,7 +71,7 @@ func TestTheHealingOfAnotherNodeDoesNotUndoARemoval(t *testing.T) {
 	selfHealing(t, "replicas come first", 3, func(t *testing.T, w *world) {
 		w.tell("paused-removal n2", "stop n1", "wait 10s")
 		assert.Empty(t, w.withoutReplica())
-		assert.Empty(t, w.advised(), "without n2, only one copy would be left")
+		assert.Empty(t, w.advisedCommand(), "without n2, only one copy would be left")
 	})
 }
 
@@ -100,7 +100,7 @@ func TestNoCommandIsAdvisedForANodeThatReturnsByItself(t *testing.T) {
 				for _, step := range []string{"wait 1ms", "start n1, wait 1s, stop-manager, start-manager", "wait 1s"} {
 					w.tell(strings.Split(step, ", ")...)
 					for range 20 {
-						require.Empty(t, w.advised(), "after %s", step)
+						require.Empty(t, w.advisedCommand(), "after %s", step)
 						explanation, err := w.manager.Explain(t.Context(), firstBucket, 0)
 						require.NoError(t, err)
 						for _, f := range explanation.Findings {

@@ -32,8 +32,8 @@ import (
 
 var returnRuns = flag.Int("returns.runs", 1, "how many clusters get random faults while their nodes return by themselves")
 
-// saved returns the keys in the folders that the status names. It reads the files as the manual describes them, without the product's reader.
-func (w *world) saved() map[vbucket][]string {
+// savedKeys returns the keys in the folders that the status names. It reads the files as the manual describes them, without the product's reader.
+func (w *world) savedKeys() map[vbucket][]string {
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1))
 	require.NoError(w.t, err)
 	defer decoder.Close()
@@ -61,7 +61,7 @@ func (w *world) saved() map[vbucket][]string {
 	return keys
 }
 
-// writeTo makes a plain write to each of a node's active copies, whatever the map says. It returns the keys.
+// writeTo makes a plain write to each of a node's active copies, regardless of the map. It returns the keys.
 func (w *world) writeTo(node string) map[vbucket][]string {
 	c, keys := w.newClient(), map[vbucket][]string{}
 	defer c.close()
@@ -75,7 +75,7 @@ func (w *world) writeTo(node string) map[vbucket][]string {
 	return keys
 }
 
-func (w *world) failedOver() (names []string) {
+func (w *world) failedOverNodes() (names []string) {
 	for _, m := range w.status().Members {
 		if m.Membership != rebalance.Active {
 			names = append(names, m.Name)
@@ -88,7 +88,7 @@ func (w *world) failedOver() (names []string) {
 func (w *world) whole() bool {
 	status := w.status()
 	auto := status.AutoFailover
-	return w.failedOver() == nil && status.State == rebalance.Idle && auto.Count == 0 && auto.Rebuild == nil && status.Returns == nil &&
+	return w.failedOverNodes() == nil && status.State == rebalance.Idle && auto.Count == 0 && auto.Rebuild == nil && status.Returns == nil &&
 		!slices.ContainsFunc(status.Buckets, func(b rebalance.BucketStatus) bool { return b.Map.Short+b.Map.Moving+len(b.Kept) > 0 || b.Map.Planning })
 }
 
@@ -123,7 +123,7 @@ func (w *world) diverge() map[vbucket][]string {
 	w.step("cut n1")
 	keys := w.writeTo("n1")
 	require.NotEmpty(w.t, keys)
-	w.await("the failover", time.Second, func() bool { return w.failedOver() != nil && w.status().State == rebalance.Idle })
+	w.await("the failover", time.Second, func() bool { return w.failedOverNodes() != nil && w.status().State == rebalance.Idle })
 	for at, more := range w.writeTo("n1") {
 		keys[at] = append(keys[at], more...)
 	}
@@ -133,7 +133,7 @@ func (w *world) diverge() map[vbucket][]string {
 // requireOnlySaved requires that the files have exactly these keys, and the cluster none of them.
 func (w *world) requireOnlySaved(keys map[vbucket][]string) {
 	w.t.Helper()
-	saved, c := w.saved(), w.newClient()
+	saved, c := w.savedKeys(), w.newClient()
 	defer c.close()
 	for at := range saved { // an interruption may have made the manager save them again
 		saved[at] = slices.Compact(slices.Sorted(slices.Values(saved[at])))
@@ -186,7 +186,7 @@ func TestANodeThatWasCutOffReturns(t *testing.T) {
 	}
 }
 
-// systemd stops the manager, the engine and the agent in this order. The next manager can only hear of the shutdown from the agent.
+// systemd stops the manager, the engine and the agent in this order. The next manager can only learn of the shutdown from the agent.
 func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
 	t.Parallel()
 	inTime(t, func(t *testing.T) {
@@ -210,8 +210,8 @@ func TestAMachineThatShutsDownWithTheManagerGetsTwoMinutes(t *testing.T) {
 		w.step("start-manager")
 		closing.Wait()
 		elapse(90 * time.Second)
-		require.Empty(t, w.failedOver())
-		w.await("the failover", time.Second, func() bool { return w.failedOver() != nil })
+		require.Empty(t, w.failedOverNodes())
+		w.await("the failover", time.Second, func() bool { return w.failedOverNodes() != nil })
 	})
 }
 
@@ -237,7 +237,7 @@ func TestANodeStaysOutUntilItsChangesAreSaved(t *testing.T) {
 		w.step("join n1")
 		w.await("the reason", time.Second, func() bool { return strings.Contains(w.status().Returns[0].Obstacle, "can't be saved") })
 		assert.Contains(t, w.status().Returns[0].Obstacle, obstacle)
-		assert.Equal(t, []string{"n1"}, w.failedOver())
+		assert.Equal(t, []string{"n1"}, w.failedOverNodes())
 
 		require.NoError(t, os.Remove(obstacle))
 		w.awaitWhole()
@@ -344,14 +344,14 @@ func (r *returns) run() {
 	stopWriters, stopStale := r.startWriters(), r.startStaleWriter()
 	elapse(6 * time.Second)
 	for range 3 {
-		r.strike(r.names[r.dice.IntN(len(r.names))], 8*time.Second, 30*time.Second)
-		if away := r.failedOver(); away != nil && r.dice.IntN(3) > 0 {
+		r.strike(r.names[r.rng.IntN(len(r.names))], 8*time.Second, 30*time.Second)
+		if away := r.failedOverNodes(); away != nil && r.rng.IntN(3) > 0 {
 			for end := time.Now().Add(30 * time.Second); r.status().State == rebalance.Idle && time.Now().Before(end); {
 				elapse(20 * time.Millisecond)
 			}
-			elapse(time.Duration(r.dice.Int64N(int64(300 * time.Millisecond))))
+			elapse(time.Duration(r.rng.Int64N(int64(300 * time.Millisecond))))
 			r.tally.add("faults while the manager is " + string(r.status().State))
-			r.strike([]string{away[0], r.names[r.dice.IntN(len(r.names))]}[r.dice.IntN(2)], time.Second, 15*time.Second)
+			r.strike([]string{away[0], r.names[r.rng.IntN(len(r.names))]}[r.rng.IntN(2)], time.Second, 15*time.Second)
 		}
 		r.heal()
 	}
@@ -373,7 +373,7 @@ func (r *returns) strike(name string, least, most time.Duration) {
 		{"freeze N", "thaw N"},
 		{"stop-manager", "start-manager"},
 	}
-	for i, steps := range faults[r.dice.IntN(len(faults))] {
+	for i, steps := range faults[r.rng.IntN(len(faults))] {
 		for line := range strings.SplitSeq(strings.ReplaceAll(steps, "N", name), ", ") {
 			if line == "stop-manager" { // the step would audit all writes so far
 				r.stopManager()
@@ -384,7 +384,7 @@ func (r *returns) strike(name string, least, most time.Duration) {
 			}
 		}
 		if i == 0 {
-			elapse(least + time.Duration(r.dice.Int64N(int64(most-least))))
+			elapse(least + time.Duration(r.rng.Int64N(int64(most-least))))
 		}
 	}
 }
@@ -404,7 +404,7 @@ func (r *returns) heal() {
 			r.help()
 			return
 		}
-		if time.Now().After(end) && healthy(status) && r.failedOver() == nil && status.Returns == nil && r.crashedSince(status.LastReport) {
+		if time.Now().After(end) && healthy(status) && r.failedOverNodes() == nil && status.Returns == nil && r.crashedSince(status.LastReport) {
 			r.tally.add("healthy, but a crash without a failover has left work for a rebalance")
 			r.help()
 			require.True(r.t, r.whole())
@@ -465,7 +465,7 @@ func (r *returns) startStaleWriter() (stop func()) {
 
 // account requires that each plain write that the cluster lacks is in a saved file, unless its node has lost it too.
 func (r *returns) account() {
-	saved, c, lost := r.saved(), r.newClient(), maps.Clone(r.ledger.lost)
+	saved, c, lost := r.savedKeys(), r.newClient(), maps.Clone(r.ledger.lost)
 	defer c.close()
 	for at, writes := range r.stale {
 		for _, w := range writes {

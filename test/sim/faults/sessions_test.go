@@ -33,7 +33,7 @@ const (
 )
 
 // keepSessions works until ctx ends.
-func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
+func (w *world) keepSessions(ctx context.Context, rng *rand.Rand) {
 	var rushing sync.WaitGroup
 	defer rushing.Wait()
 	c, all := w.newClient(), w.allVBuckets()
@@ -59,11 +59,11 @@ func (w *world) keepSessions(ctx context.Context, dice *rand.Rand) {
 		if w.isLull() {
 			continue
 		}
-		switch at := all[dice.IntN(len(all))]; dice.IntN(6) { // a failed request gives no guarantee
+		switch at := all[rng.IntN(len(all))]; rng.IntN(6) { // a failed request gives no guarantee
 		case 0:
 			_ = c.touch(at)
 		case 1, 2:
-			_ = c.setSession(at, brief, uint32(1+dice.IntN(10)))
+			_ = c.setSession(at, brief, uint32(1+rng.IntN(10)))
 		case 3:
 			_ = c.get(at, brief)
 		case 4:
@@ -125,7 +125,7 @@ func (c *client) deleteDurably(at vbucket) error {
 		Opcode: mcbp.OpDelete, VBucket: at.vb, Key: []byte(key),
 	})
 	if err == nil {
-		c.ledger.acknowledged(at, write{key: key, node: node, durable: true, deletes: true, at: time.Now()})
+		c.ledger.recordAck(at, write{key: key, node: node, durable: true, deletes: true, at: time.Now()})
 	}
 	return err
 }
@@ -147,11 +147,11 @@ func (w *world) failRead(kind, after string, m *machine) {
 }
 
 // withFailingReads lets a read fail after about every other step of a story.
-func withFailingReads(dice *rand.Rand, s shape, story []string) (longer []string) {
+func withFailingReads(rng *rand.Rand, s shape, story []string) (longer []string) {
 	for _, line := range story {
-		if dice.IntN(2) == 0 {
-			kind := []string{"stats", "stats", "seqnos", "failover-log"}[dice.IntN(4)]
-			longer = append(longer, fmt.Sprintf("fail-read %s %d n%d", kind, dice.IntN(1<<dice.IntN(6)), dice.IntN(s.nodes)))
+		if rng.IntN(2) == 0 {
+			kind := []string{"stats", "stats", "seqnos", "failover-log"}[rng.IntN(4)]
+			longer = append(longer, fmt.Sprintf("fail-read %s %d n%d", kind, rng.IntN(1<<rng.IntN(6)), rng.IntN(s.nodes)))
 		}
 		longer = append(longer, line)
 	}
@@ -166,14 +166,14 @@ func TestOneCrashCostsNothing(t *testing.T) {
 		seed := seeds.First() + i
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Parallel()
-			dice := rand.New(rand.NewPCG(seed, 0))
-			s := shape{nodes: 3, replicas: 1 + dice.IntN(2), agents: dice.IntN(2) == 0, sessions: true}
-			story := []string{"kill n1", "wait " + []string{"1ms", "1s", "4s"}[dice.IntN(3)], "start n1"}
+			rng := rand.New(rand.NewPCG(seed, 0))
+			s := shape{nodes: 3, replicas: 1 + rng.IntN(2), agents: rng.IntN(2) == 0, sessions: true}
+			story := []string{"kill n1", "wait " + []string{"1ms", "1s", "4s"}[rng.IntN(3)], "start n1"}
 			if seed%2 == 0 {
 				story = []string{"stop n1", "save n1", "start n1", "wait 6s", "kill n1", "restore n1", "start n1"}
 			}
 			if seed%4 >= 2 {
-				story = append(withFailingReads(dice, s, story[:len(story)-1]), "fail-read failover-log 0 n1", "start n1")
+				story = append(withFailingReads(rng, s, story[:len(story)-1]), "fail-read failover-log 0 n1", "start n1")
 			}
 			story = append(story, "wait 15s", "usable", "losses", "status")
 			assert.Equal(t, []string{"usable: true", "vbuckets with a possible loss: 0", "status: fine"}, simulate(t, s, seed, story, new(counts)), "%+v: %q", s, story)

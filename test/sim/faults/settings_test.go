@@ -17,8 +17,8 @@ func TestACommandOverridesTheConfigurationUntilThatChanges(t *testing.T) {
 			w.stopManager()
 			w.autoFailover = configured
 			w.startManager()
-			is := w.manager.AutoFailover()
-			return []any{is.Mode, is.After, is.MaxNodes}
+			auto := w.manager.AutoFailover()
+			return []any{auto.Mode, auto.After, auto.MaxNodes}
 		}
 		format := func() string {
 			value, _, err := w.store.Get(t.Context(), "schema")

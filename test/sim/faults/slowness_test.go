@@ -14,21 +14,21 @@ import (
 const usualLatency = time.Millisecond
 
 // withSlowness begins a story with slow links and disks, and changes one of them before about every third step.
-func withSlowness(dice *rand.Rand, s shape, story []string) (longer []string) {
-	latency := func() string { return fmt.Sprintf("latency %dms", []int{10, 25, 50, 100}[dice.IntN(4)]) }
+func withSlowness(rng *rand.Rand, s shape, story []string) (longer []string) {
+	latency := func() string { return fmt.Sprintf("latency %dms", []int{10, 25, 50, 100}[rng.IntN(4)]) }
 	disk := func(node int) string {
-		return fmt.Sprintf("disk-rate %d n%d", []int{0, 10_000, 30_000, 100_000}[dice.IntN(4)], node)
+		return fmt.Sprintf("disk-rate %d n%d", []int{0, 10_000, 30_000, 100_000}[rng.IntN(4)], node)
 	}
 	longer = append(longer, latency())
 	for node := range s.nodes {
 		longer = append(longer, disk(node))
 	}
 	for _, line := range story {
-		switch dice.IntN(6) {
+		switch rng.IntN(6) {
 		case 0:
 			longer = append(longer, latency())
 		case 1:
-			longer = append(longer, disk(dice.IntN(s.nodes)))
+			longer = append(longer, disk(rng.IntN(s.nodes)))
 		}
 		longer = append(longer, line)
 	}
@@ -42,7 +42,7 @@ func (m *machine) setDiskRate(rate int64) {
 	}
 }
 
-func (w *world) mendSlowness() {
+func (w *world) healSlowness() {
 	w.net.SetLatency(usualLatency)
 	for _, m := range w.machines {
 		m.setDiskRate(0)

@@ -102,8 +102,8 @@ func (s *surroundings) resolves(host string) bool {
 	return lookupTimes[s.resolvers[host]] == 0
 }
 
-// unresolved reports whether the status rightly says that it knows nothing about a node, for lack of its address.
-func (w *world) unresolved(name string) bool {
+// isUnresolved reports whether the status rightly says that it knows nothing about a node, for lack of its address.
+func (w *world) isUnresolved(name string) bool {
 	says := slices.ContainsFunc(w.manager.NodeStatuses(), func(n cluster.NodeStatus) bool { return n.Node == name && n.Problem == cluster.NodeUnresolved })
 	w.around.mu.Lock()
 	defer w.around.mu.Unlock()
@@ -189,7 +189,7 @@ func (w *world) remount(m *machine, readOnly bool) {
 	case readOnly:
 		w.failDisk(m)
 	default:
-		w.mendDisk(m)
+		w.healDisk(m)
 	}
 	m.readOnly = readOnly
 	w.protectState(m, readOnly)
@@ -208,26 +208,26 @@ func (w *world) protectState(m *machine, protect bool) {
 }
 
 // randomSurroundings is like [randomStory], but the surroundings change between the faults, and so does the leader.
-func randomSurroundings(dice *rand.Rand) (s shape, story []string, single bool) {
-	s = shape{nodes: 3 + dice.IntN(2), replicas: 1 + dice.IntN(2), agents: dice.IntN(6) > 0}
-	pick := func(texts ...string) string { return texts[dice.IntN(len(texts))] }
-	order := dice.Perm(s.nodes)
+func randomSurroundings(rng *rand.Rand) (s shape, story []string, single bool) {
+	s = shape{nodes: 3 + rng.IntN(2), replicas: 1 + rng.IntN(2), agents: rng.IntN(6) > 0}
+	pick := func(texts ...string) string { return texts[rng.IntN(len(texts))] }
+	order := rng.Perm(s.nodes)
 	add := func(steps string) { // N is one of two nodes, so that faults overlap
-		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", fmt.Sprint("n", order[dice.IntN(2)])), ", ")...)
+		story = append(story, strings.Split(strings.ReplaceAll(steps, "N", fmt.Sprint("n", order[rng.IntN(2)])), ", ")...)
 	}
 	clock := func() string { return "clock " + pick("0s", "3s", "-3s", "20s", "-20s", "10m", "10m", "-10m", "26h") }
-	if s.agents && dice.IntN(4) > 0 {
+	if s.agents && rng.IntN(4) > 0 {
 		add("auto after_s=5 max_nodes=2 rebuild_after_s=5 add_back_after_s=5 disk_period_s=5")
 	}
 	add(clock())
-	for range 2 + dice.IntN(2) {
+	for range 2 + rng.IntN(2) {
 		changes := []string{clock(), "resolver " + pick("slow", "dead") + pick("", "", " manager", " N"), "read-only manager"}
 		if s.agents {
 			changes = append(changes, "read-only N", "read-only N", "resolver "+pick("slow", "dead"))
 		}
 		change := pick(changes...)
 		add(change)
-		if change != "read-only manager" && dice.IntN(3) > 0 { // no manager starts without a store
+		if change != "read-only manager" && rng.IntN(3) > 0 { // no manager starts without a store
 			add("stop-manager, " + pick("wait 1ms", "wait 6s", clock(), clock()) + ", start-manager, wait " + pick("1ms", "2s", "8s"))
 		}
 		add(pick("wait 1ms", "kill N", "kill N, kill-agent N", "kill N, start N", "kill-agent N, start-agent N", "renumber N", "start-rebalance N"))
@@ -237,8 +237,8 @@ func randomSurroundings(dice *rand.Rand) (s shape, story []string, single bool) 
 	return s, append(story, "wait 8s", "advice"), false
 }
 
-// mendSurroundings leaves the clock as it is.
-func (w *world) mendSurroundings() {
+// healSurroundings leaves the clock as it is.
+func (w *world) healSurroundings() {
 	w.surround([]string{"resolver", "ok"})
 	w.around.readOnly.Store(false)
 	for _, m := range w.machines {

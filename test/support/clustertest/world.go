@@ -150,7 +150,7 @@ func (w *World) Restart(nodes ...string) {
 	}
 }
 
-// Rebalance runs a rebalance to its end, whatever its outcome.
+// Rebalance runs a rebalance to its end, regardless of its outcome.
 func (w *World) Rebalance(request rebalance.Request) *rebalance.Report {
 	w.T.Helper()
 	run, err := w.Cluster.Rebalance(w.Ctx, request)
@@ -189,7 +189,7 @@ func (w *World) Janitor() rebalance.JanitorReport {
 	return report
 }
 
-// ActivesOn counts the copies that are active on a node, whatever the map says.
+// ActivesOn counts the copies that are active on a node, regardless of the map.
 func (w *World) ActivesOn(name string) int {
 	w.T.Helper()
 	infos, err := w.Client(name).VBuckets(w.Ctx)

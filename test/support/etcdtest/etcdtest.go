@@ -32,7 +32,7 @@ type Server struct {
 	revision int64
 	entries  map[string]*mvccpb.KeyValue
 	leases   map[int64]lease
-	is       Identity
+	identity Identity
 	streams  int
 }
 
@@ -105,13 +105,13 @@ func (s *Server) revoke(id int64) {
 }
 
 func (s *Server) header() *pb.ResponseHeader {
-	return &pb.ResponseHeader{Revision: s.revision, ClusterId: s.is.Cluster}
+	return &pb.ResponseHeader{Revision: s.revision, ClusterId: s.identity.Cluster}
 }
 
 // Become changes the identity that the server reports.
-func (s *Server) Become(is Identity) {
+func (s *Server) Become(identity Identity) {
 	defer s.lock()()
-	s.is = is
+	s.identity = identity
 }
 
 // Streams counts the streams of renewals so far. A client with a password logs in for each.
@@ -123,10 +123,10 @@ func (s *Server) Streams() int {
 // Status implements [pb.MaintenanceServer].
 func (s *Server) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	defer s.lock()()
-	if s.is.Secretive {
+	if s.identity.Secretive {
 		return nil, rpctypes.ErrGRPCPermissionDenied
 	}
-	return &pb.StatusResponse{Header: s.header(), Version: s.is.Version, Errors: s.is.Alarms}, nil
+	return &pb.StatusResponse{Header: s.header(), Version: s.identity.Version, Errors: s.identity.Alarms}, nil
 }
 
 // Range implements [pb.KVServer].
@@ -158,7 +158,7 @@ func (s *Server) find(r *pb.RangeRequest) *pb.RangeResponse {
 // Txn implements [pb.KVServer].
 func (s *Server) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	defer s.lock()()
-	if s.is.Full {
+	if s.identity.Full {
 		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	holds := !slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return !s.holds(c) })
@@ -192,11 +192,11 @@ func (s *Server) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, erro
 
 // holds checks whether a key has a value, or does not exist.
 func (s *Server) holds(c *pb.Compare) bool {
-	is := s.entries[string(c.Key)]
+	entry := s.entries[string(c.Key)]
 	if c.Target == pb.Compare_VALUE {
-		return is != nil && bytes.Equal(is.Value, c.GetValue())
+		return entry != nil && bytes.Equal(entry.Value, c.GetValue())
 	}
-	return is == nil && c.Result == pb.Compare_EQUAL
+	return entry == nil && c.Result == pb.Compare_EQUAL
 }
 
 // LeaseGrant implements [pb.LeaseServer].

@@ -129,9 +129,9 @@ func TestRenewalsGoThroughAllMembersOnOneStreamEach(t *testing.T) {
 func TestSecretsAreReadAgainAfterAFailure(t *testing.T) {
 	long.Only(t)
 	t.Parallel()
-	site := httptest.NewTLSServer(nil) // for its certificate
-	site.Close()
-	server, err := etcdtest.Start(grpc.Creds(credentials.NewServerTLSFromCert(&site.TLS.Certificates[0])))
+	tlsServer := httptest.NewTLSServer(nil) // for its certificate
+	tlsServer.Close()
+	server, err := etcdtest.Start(grpc.Creds(credentials.NewServerTLSFromCert(&tlsServer.TLS.Certificates[0])))
 	require.NoError(t, err)
 	defer server.Close()
 	var renewed atomic.Bool
@@ -144,7 +144,7 @@ func TestSecretsAreReadAgainAfterAFailure(t *testing.T) {
 		Secrets: func() (*tls.Config, string, error) {
 			trusted := x509.NewCertPool()
 			if renewed.Load() {
-				trusted.AddCert(site.Certificate())
+				trusted.AddCert(tlsServer.Certificate())
 			}
 			return &tls.Config{RootCAs: trusted}, "", nil
 		},

@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Figures are the values of all series of a collector, by name and labels. The value of a histogram is its count.
-func Figures(t *testing.T, m prometheus.Collector) map[string]float64 {
+// MetricValues are the values of all series of a collector, by name and labels. The value of a histogram is its count.
+func MetricValues(t *testing.T, m prometheus.Collector) map[string]float64 {
 	t.Helper()
 	registry := prometheus.NewPedanticRegistry()
 	require.NoError(t, registry.Register(m))

@@ -98,11 +98,11 @@ func (m Message) understands(text []byte) error {
 	if err != nil {
 		return err
 	}
-	is, err := decode(again)
+	value, err := decode(again)
 	if err != nil {
 		return err
 	}
-	return contains(is, was, "")
+	return contains(value, was, "")
 }
 
 func decode(text []byte) (value any, err error) {
@@ -112,10 +112,10 @@ func decode(text []byte) (value any, err error) {
 }
 
 // contains returns an error unless the new value (is) contains everything in the old one (was).
-func contains(is, was any, path string) error {
+func contains(got, was any, path string) error {
 	switch was := was.(type) {
 	case map[string]any:
-		fields, _ := is.(map[string]any)
+		fields, _ := got.(map[string]any)
 		for key, value := range was {
 			if err := contains(fields[key], value, path+"."+key); err != nil {
 				return err
@@ -123,9 +123,9 @@ func contains(is, was any, path string) error {
 		}
 		return nil
 	case []any:
-		list, _ := is.([]any)
+		list, _ := got.([]any)
 		if len(list) != len(was) {
-			return fmt.Errorf("%s: %v was read as %v", path, was, is)
+			return fmt.Errorf("%s: %v was read as %v", path, was, got)
 		}
 		for i := range was {
 			if err := contains(list[i], was[i], fmt.Sprintf("%s[%d]", path, i)); err != nil {
@@ -134,8 +134,8 @@ func contains(is, was any, path string) error {
 		}
 		return nil
 	default:
-		if is != was {
-			return fmt.Errorf("%s: %v was read as %v", path, was, is)
+		if got != was {
+			return fmt.Errorf("%s: %v was read as %v", path, was, got)
 		}
 		return nil
 	}

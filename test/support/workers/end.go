@@ -13,8 +13,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// patience is how long a test waits before it fails.
-const patience = 20 * time.Second
+// testTimeout is how long a test waits before it fails.
+const testTimeout = 20 * time.Second
 
 // How is a way to end a worker.
 type How struct {
@@ -55,7 +55,7 @@ func ByAPI(sup *actors.PID, id string) How {
 // mailbox, so the supervisor knows of the death before it handles the test's next request.
 func Terminate(t testing.TB, pid *actors.PID, how How) {
 	t.Helper()
-	// Links are signalled in the order in which they were made, so this one hears of the death after the supervisor.
+	// Links are signalled in the order in which they were made, so this one learns of the death after the supervisor.
 	var observer actortest.Probe
 	observer.Trap = true
 	observing := observer.Start(t, pid.System())

@@ -99,8 +99,8 @@ func (g *Gate) Next(t testing.TB) *Arrival {
 	select {
 	case a := <-g.arrivals:
 		return a
-	case <-time.After(patience):
-		t.Fatalf("no start came to the gate within %v", patience)
+	case <-time.After(testTimeout):
+		t.Fatalf("no start came to the gate within %v", testTimeout)
 		return nil
 	}
 }

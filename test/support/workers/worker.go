@@ -174,8 +174,8 @@ func Block(t testing.TB, pid *actors.PID) (release func()) {
 	pid.Send(Sleep{Began: began, Until: until})
 	select {
 	case <-began:
-	case <-time.After(patience):
-		t.Fatalf("%v did not fall asleep within %v", pid, patience)
+	case <-time.After(testTimeout):
+		t.Fatalf("%v did not fall asleep within %v", pid, testTimeout)
 	}
 	return release
 }

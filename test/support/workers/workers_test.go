@@ -33,7 +33,7 @@ func add(t *testing.T, sup *actors.PID, id string, w workers.Worker) *actors.PID
 	return pid
 }
 
-// Each way to end a worker gives its reason, and the supervisor has heard of it when Terminate returns.
+// Each way to end a worker gives its reason, and the supervisor has learned of it when Terminate returns.
 func TestEnds(t *testing.T) {
 	_, parent := newParent(t)
 	sup := parent.Supervisor(t, supervisor.Spec{})

@@ -385,41 +385,41 @@ type vbucketPlaces struct {
 const pageFill = 0.75
 
 // find returns a place, or nil if there is none.
-func (s *vbucketPlaces) find(p place) *bbolt.Bucket {
-	if !s.looked[p] {
-		s.looked[p] = true
-		s.keep(p, s.vb.Bucket(placeNames[p]))
+func (vp *vbucketPlaces) find(p place) *bbolt.Bucket {
+	if !vp.looked[p] {
+		vp.looked[p] = true
+		vp.keep(p, vp.vb.Bucket(placeNames[p]))
 	}
-	return s.opened[p]
+	return vp.opened[p]
 }
 
-func (s *vbucketPlaces) keep(p place, b *bbolt.Bucket) {
-	if s.opened[p] = b; b != nil {
+func (vp *vbucketPlaces) keep(p place, b *bbolt.Bucket) {
+	if vp.opened[p] = b; b != nil {
 		b.FillPercent = pageFill
 	}
 }
 
-func (s *vbucketPlaces) make(p place) (b *bbolt.Bucket, err error) {
-	if b = s.find(p); b == nil {
-		b, err = s.vb.CreateBucket(placeNames[p])
-		s.keep(p, b)
+func (vp *vbucketPlaces) make(p place) (b *bbolt.Bucket, err error) {
+	if b = vp.find(p); b == nil {
+		b, err = vp.vb.CreateBucket(placeNames[p])
+		vp.keep(p, b)
 	}
 	return b, err
 }
 
-func (s *vbucketPlaces) remove(key string, mark bool) error {
+func (vp *vbucketPlaces) remove(key string, mark bool) error {
 	p, stored := placeOf(key, mark)
-	if b := s.find(p); b != nil {
+	if b := vp.find(p); b != nil {
 		return b.Delete(stored)
 	}
 	return nil
 }
 
 // empty removes everything in a collection. The default collection has places of its own.
-func (s *vbucketPlaces) empty(collection string) error {
+func (vp *vbucketPlaces) empty(collection string) error {
 	for _, mark := range []bool{false, true} {
 		p, prefix := placeOf(collection, mark)
-		b := s.find(p)
+		b := vp.find(p)
 		if b == nil {
 			continue
 		}
@@ -434,19 +434,19 @@ func (s *vbucketPlaces) empty(collection string) error {
 }
 
 // write removes and writes items.
-func (s *vbucketPlaces) write(c *Change) error {
+func (vp *vbucketPlaces) write(c *Change) error {
 	for _, collection := range c.Empty {
-		if err := s.empty(collection); err != nil {
+		if err := vp.empty(collection); err != nil {
 			return err
 		}
 	}
 	for _, key := range c.Remove {
-		if err := s.remove(key, false); err != nil {
+		if err := vp.remove(key, false); err != nil {
 			return err
 		}
 	}
 	for _, key := range c.Settle {
-		if err := s.remove(key, true); err != nil {
+		if err := vp.remove(key, true); err != nil {
 			return err
 		}
 	}
@@ -455,12 +455,12 @@ func (s *vbucketPlaces) write(c *Change) error {
 	}
 	for it := range c.Write {
 		if !it.Mark {
-			if err := s.remove(it.Key, true); err != nil {
+			if err := vp.remove(it.Key, true); err != nil {
 				return err
 			}
 		}
 		p, stored := placeOf(it.Key, it.Mark)
-		to, err := s.make(p)
+		to, err := vp.make(p)
 		if err != nil {
 			return err
 		}

@@ -18,7 +18,7 @@ type place struct {
 	entries int
 }
 
-func (p place) found() bool { return len(p.missing) == 0 }
+func (p place) exists() bool { return len(p.missing) == 0 }
 
 // find follows the steps through a document as far as they lead.
 func find(doc []byte, steps []step) (place, mcbp.Status) {

@@ -16,7 +16,7 @@ func Lookup(op mcbp.Opcode, doc []byte, path string) ([]byte, mcbp.Status) {
 	switch {
 	case status != mcbp.StatusSuccess:
 		return nil, status
-	case !p.found():
+	case !p.exists():
 		return nil, mcbp.StatusSubdocPathNotFound
 	case op == mcbp.OpSubdocExists:
 		return nil, mcbp.StatusSuccess

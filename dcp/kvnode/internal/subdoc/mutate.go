@@ -105,7 +105,7 @@ func (m *mutation) splice(from, to int, parts ...[]byte) ([]byte, mcbp.Status) {
 }
 
 func (m *mutation) replace() ([]byte, mcbp.Status) {
-	if !m.found() {
+	if !m.exists() {
 		return nil, mcbp.StatusSubdocPathNotFound
 	}
 	return m.splice(m.start, m.end, m.value)
@@ -116,7 +116,7 @@ func (m *mutation) store(onlyNew bool) ([]byte, mcbp.Status) {
 	switch {
 	case m.last.inArray:
 		return nil, mcbp.StatusSubdocPathInvalid
-	case !m.found():
+	case !m.exists():
 		return m.extend(m.value)
 	case onlyNew:
 		return nil, mcbp.StatusSubdocPathExists
@@ -146,7 +146,7 @@ func (m *mutation) extend(value ...[]byte) ([]byte, mcbp.Status) {
 
 // remove deletes an entry with one of the commas around it.
 func (m *mutation) remove() ([]byte, mcbp.Status) {
-	if !m.found() {
+	if !m.exists() {
 		return nil, mcbp.StatusSubdocPathNotFound
 	}
 	from, to := m.entry, m.end
@@ -161,7 +161,7 @@ func (m *mutation) remove() ([]byte, mcbp.Status) {
 // insert puts values before the element that the path names, or at the end of the array if it is the next one there.
 func (m *mutation) insert() ([]byte, mcbp.Status) {
 	switch {
-	case m.found():
+	case m.exists():
 		return m.splice(m.start, m.start, m.value, []byte(","))
 	case len(m.missing) > 1 || m.last.index != m.entries:
 		return nil, mcbp.StatusSubdocPathNotFound
@@ -180,9 +180,9 @@ func (m *mutation) append() ([]byte, mcbp.Status) {
 // push adds values to an array.
 func (m *mutation) push(op mcbp.Opcode) ([]byte, mcbp.Status) {
 	switch {
-	case !m.found() && !m.create:
+	case !m.exists() && !m.create:
 		return nil, mcbp.StatusSubdocPathNotFound
-	case !m.found():
+	case !m.exists():
 		return m.extend([]byte("["), m.value, []byte("]"))
 	case m.doc[m.start] != '[':
 		return nil, mcbp.StatusSubdocPathMismatch
@@ -234,7 +234,7 @@ func parseDelta(text []byte) (int64, mcbp.Status) {
 // count adds to an integer. A missing value counts as 0.
 func (m *mutation) count() (changed, number []byte, status mcbp.Status) {
 	delta, _ := parseDelta(m.value)
-	if !m.found() {
+	if !m.exists() {
 		switch {
 		case m.missing[0].inArray, !m.create && len(m.missing) > 1:
 			return nil, nil, mcbp.StatusSubdocPathNotFound

@@ -38,8 +38,8 @@ var build = sync.OnceValue(func() error {
 	for name, source := range map[string]string{"shearpin": "..", "etcd": "."} {
 		command := exec.Command("go", "build", "-o", filepath.Join(programs, name), ".")
 		command.Dir = source
-		if said, err := command.CombinedOutput(); err != nil {
-			return fmt.Errorf("go build in %s: %w: %s", source, err, said)
+		if output, err := command.CombinedOutput(); err != nil {
+			return fmt.Errorf("go build in %s: %w: %s", source, err, output)
 		}
 	}
 	return nil
@@ -61,7 +61,7 @@ type cluster struct {
 	ctx  context.Context
 	size size
 
-	*processes.Site
+	*processes.Cluster
 	managers []*processes.Manager
 	// leader is the manager that leads, as far as we know.
 	leader *processes.Manager
@@ -105,7 +105,7 @@ func startNodes(t *testing.T, nodes int, options processes.Options) *cluster {
 	options.Program, options.Agents, options.Credentials = filepath.Join(programs, "shearpin"), true, &login
 	c := &cluster{T: t, ctx: t.Context(), draw: rand.New(rand.NewPCG(1, 2)), keep: []string{"n0", "n1", "n2"}}
 	var err error
-	c.Site, err = processes.New(options)
+	c.Cluster, err = processes.New(options)
 	require.NoError(t, err)
 	t.Cleanup(func() {
 		if t.Failed() && *logs {
@@ -113,7 +113,7 @@ func startNodes(t *testing.T, nodes int, options processes.Options) *cluster {
 				t.Logf("%s %s", p.Name, line)
 			}
 		}
-		require.NoError(t, c.Site.Close())
+		require.NoError(t, c.Cluster.Close())
 	})
 	require.NoError(t, c.StartEtcd(c.ctx, filepath.Join(programs, "etcd"), 3))
 	var seeds []string
@@ -264,8 +264,8 @@ func (c *cluster) follow(id string) (*rebalance.Report, error) {
 // shearpin runs a command, in the folder of the configurations.
 func (c *cluster) shearpin(args ...string) {
 	c.Helper()
-	said, err := c.command(args...).CombinedOutput()
-	require.NoError(c, err, "shearpin %v: %s", args, said)
+	output, err := c.command(args...).CombinedOutput()
+	require.NoError(c, err, "shearpin %v: %s", args, output)
 }
 
 func (c *cluster) command(args ...string) *exec.Cmd {
@@ -275,7 +275,7 @@ func (c *cluster) command(args ...string) *exec.Cmd {
 }
 
 // check stops the writers and reads everything back. Violations are counted in the results, and must be 0.
-func (c *cluster) check(figures map[string]any) {
+func (c *cluster) check(values map[string]any) {
 	failed := 0
 	if err := c.writers.Stop(); err != nil {
 		c.Logf("a writer failed: %v", err)
@@ -292,12 +292,12 @@ func (c *cluster) check(figures map[string]any) {
 	require.NoError(c, err)
 	restarts, err := c.Restarts(c.ctx)
 	require.NoError(c, err)
-	add(figures, "acked_writes", c.corpus.Ledger.AckedWrites())
+	add(values, "acked_writes", c.corpus.Ledger.AckedWrites())
 	for name, wrong := range map[string]int{
 		"lost_writes": len(losses), "two_actives": len(double), "replicas_that_differ": len(differ), "failed_clients": failed,
 		"replications_restarted": restarts,
 	} {
-		add(figures, name, wrong)
+		add(values, name, wrong)
 		if wrong > 0 {
 			c.Errorf("%s: %d, such as %v %v %v", name, wrong, first(losses), first(double), first(differ))
 		}
@@ -305,9 +305,9 @@ func (c *cluster) check(figures map[string]any) {
 }
 
 // add adds to a figure that several clusters contribute to.
-func add(figures map[string]any, name string, count int) {
-	sum, _ := figures[name].(int)
-	figures[name] = sum + count
+func add(values map[string]any, name string, count int) {
+	sum, _ := values[name].(int)
+	values[name] = sum + count
 }
 
 func first[T any](all []T) any {

@@ -63,10 +63,10 @@ func TestExperiments(t *testing.T) {
 	}
 }
 
-func report(t *testing.T, name string, figures map[string]any) {
+func report(t *testing.T, name string, values map[string]any) {
 	t.Helper()
-	figures["experiment"] = name
-	line, err := json.Marshal(figures)
+	values["experiment"] = name
+	line, err := json.Marshal(values)
 	require.NoError(t, err)
 	fmt.Fprintf(os.Stdout, "%s\n", line)
 }
@@ -81,11 +81,11 @@ func afresh(t *testing.T, runs int, run func(t *testing.T)) {
 // within fails if the median exceeds the limit, or the longest time twice the limit.
 func within(t *testing.T, limit time.Duration, times []time.Duration) map[string]any {
 	t.Helper()
-	figures := spread(times)
+	values := spread(times)
 	if times[len(times)/2] > limit || times[len(times)-1] > 2*limit {
-		t.Errorf("expected %v, got %v", limit, figures)
+		t.Errorf("expected %v, got %v", limit, values)
 	}
-	return figures
+	return values
 }
 
 // killLeader kills the leader in a rebalance, which the next one finishes.
@@ -99,9 +99,9 @@ func killLeader(t *testing.T, s size, runs int) map[string]any {
 		c.finish(id)
 		c.revive()
 	}
-	figures := map[string]any{"runs": runs, "next_leader": within(t, 7*time.Second, times)}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "next_leader": within(t, 7*time.Second, times)}
+	c.check(values)
+	return values
 }
 
 // stopLeader ends the leader as a service manager does, in a rebalance.
@@ -117,12 +117,12 @@ func stopLeader(t *testing.T, s size, runs int) map[string]any {
 		c.finish(id)
 		c.revive()
 	}
-	figures := map[string]any{"runs": runs, "next_leader": within(t, 2*time.Second, times)}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "next_leader": within(t, 2*time.Second, times)}
+	c.check(values)
+	return values
 }
 
-// killOften kills the current leader, at random moments, while rebalances go on.
+// killOften kills the current leader, at random moments, while rebalances continue.
 func killOften(t *testing.T, s size, _ int) map[string]any {
 	c := start(t, s, processes.InEtcd, processes.Options{})
 	kills, rebalances, abandoned := 0, 0, 0
@@ -153,7 +153,7 @@ func killOften(t *testing.T, s size, _ int) map[string]any {
 		}
 	}
 	c.finish(c.begin())
-	figures := map[string]any{"kills": kills, "rebalances": rebalances, "abandoned": abandoned, "next_leader": within(t, 7*time.Second, times)}
-	c.check(figures)
-	return figures
+	values := map[string]any{"kills": kills, "rebalances": rebalances, "abandoned": abandoned, "next_leader": within(t, 7*time.Second, times)}
+	c.check(values)
+	return values
 }

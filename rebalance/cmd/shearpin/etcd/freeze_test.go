@@ -28,7 +28,7 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 		realtime.Hold(time.Until(began.Add(30 * time.Second)))
 
 		c.settle()
-		revision, obeyed := c.revision(), c.obeyed()
+		revision, obeyed := c.revision(), c.countAgentCommands()
 		c.wake(frozen)
 		select {
 		case <-frozen.Ended():
@@ -36,20 +36,20 @@ func freezeLeader(t *testing.T, s size, runs int) map[string]any {
 			t.Error("the frozen manager did not notice that it was replaced")
 		}
 		realtime.Observe(2 * time.Second)
-		written := c.written(revision)
+		written := c.writesAfter(revision)
 		writes += len(written)
 		if len(written) > 0 {
 			t.Errorf("after waking, the first leader has written %q", written)
 		}
-		orders += c.obeyed() - obeyed
+		orders += c.countAgentCommands() - obeyed
 		c.revive()
 	}
 	if orders > 0 {
 		t.Errorf("after waking, the first leader was obeyed %d times", orders)
 	}
-	figures := map[string]any{"runs": runs, "next_leader": within(t, 7*time.Second, times), "late_writes": writes, "late_orders": orders}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "next_leader": within(t, 7*time.Second, times), "late_writes": writes, "late_orders": orders}
+	c.check(values)
+	return values
 }
 
 // wake thaws a manager while etcd stands still for a second. Otherwise etcd would refuse its first write, and it would end before it has
@@ -80,8 +80,8 @@ func (c *cluster) settle() {
 	}
 }
 
-// written lists what was written to etcd after a revision: keys and how their values begin.
-func (c *cluster) written(after int64) (all []string) {
+// writesAfter lists what was written to etcd after a revision: keys and how their values begin.
+func (c *cluster) writesAfter(after int64) (all []string) {
 	if c.revision() == after {
 		return nil
 	}
@@ -100,13 +100,15 @@ func (c *cluster) written(after int64) (all []string) {
 }
 
 // changes counts the changes that agents have made on their nodes.
-func (c *cluster) changes() int { return c.logged("agent_state_set") + c.logged("agent_copy_deleted") }
+func (c *cluster) changes() int {
+	return c.countLogged("agent_state_set") + c.countLogged("agent_copy_deleted")
+}
 
-// obeyed also counts how often an agent has taken a new leader, which ends all that the last one had begun.
-func (c *cluster) obeyed() int { return c.changes() + c.logged("manager_leads") }
+// countAgentCommands also counts how often an agent has taken a new leader, which ends all that the last one had begun.
+func (c *cluster) countAgentCommands() int { return c.changes() + c.countLogged("manager_leads") }
 
-// logged counts an event in all logs. The event must occur at least once, so that a renamed event is noticed.
-func (c *cluster) logged(event string) (count int) {
+// countLogged counts an event in all logs. The event must occur at least once, so that a renamed event is noticed.
+func (c *cluster) countLogged(event string) (count int) {
 	for _, line := range c.Logs() {
 		if bytes.Contains(line, []byte(`"`+event+`"`)) {
 			count++

@@ -29,13 +29,13 @@ var healingAfter = flag.Duration("healing", 0, "run the cases of automatic failo
 // late is how much longer than the settings say a failover may take.
 const late = 3 * time.Second
 
-// healing is a cluster with automatic failover, three managers, and a plain and a durable writer.
-type healing struct {
+// healingCluster is a cluster with automatic failover, three managers, and a plain and a durable writer.
+type healingCluster struct {
 	*cluster
 	journal workload.Journal
 	// agents leads from all managers to the agents, and stores from each manager to etcd.
-	agents wire
-	stores [3]wire
+	agents tcpProxy
+	stores [3]tcpProxy
 	// direct are the nodes with their agents' own addresses.
 	direct []*processes.Node
 	// struck is when the fault began, and took how long the failover came after that.
@@ -48,35 +48,35 @@ var healingCases = []struct {
 	name                    string
 	nodes, replicas, groups int
 	settings                rebalance.AutoFailoverSettings
-	run                     func(h *healing)
+	run                     func(h *healingCluster)
 }{
-	{name: "power", run: func(h *healing) { h.powerOff(3); h.failedOver(*healingAfter, "n3") }},
-	{name: "engine", run: func(h *healing) {
+	{name: "power", run: func(h *healingCluster) { h.powerOff(3); h.awaitFailover(*healingAfter, "n3") }},
+	{name: "engine", run: func(h *healingCluster) {
 		h.Nodes()[3].Engine.Kill()
-		assert.Contains(h, h.failedOver(*healingAfter, "n3").Steps[0].Text, "nothing listens")
+		assert.Contains(h, h.awaitFailover(*healingAfter, "n3").Steps[0].Text, "nothing listens")
 	}},
-	{name: "agent", run: func(h *healing) {
+	{name: "agent", run: func(h *healingCluster) {
 		h.Nodes()[3].Agent.Kill()
 		h.within(5*time.Second, func(s client.Status) bool { return s.Nodes[3].Agent.State != rebalance.AgentConnected })
 		h.nobodyFailedOver(2 * *healingAfter)
 		require.NoError(h, h.StartAgent(h.ctx, h.direct[3]))
 	}},
-	{name: "two-of-seven", nodes: 7, replicas: 3, settings: rebalance.AutoFailoverSettings{MaxNodes: 2}, run: func(h *healing) {
+	{name: "two-of-seven", nodes: 7, replicas: 3, settings: rebalance.AutoFailoverSettings{MaxNodes: 2}, run: func(h *healingCluster) {
 		h.powerOff(3, 4)
-		h.failedOver(*healingAfter, "n3", "n4")
+		h.awaitFailover(*healingAfter, "n3", "n4")
 	}},
-	{name: "group", nodes: 6, groups: 3, settings: rebalance.AutoFailoverSettings{MaxNodes: 2}, run: func(h *healing) {
+	{name: "group", nodes: 6, groups: 3, settings: rebalance.AutoFailoverSettings{MaxNodes: 2}, run: func(h *healingCluster) {
 		h.powerOff(1, 4)
-		h.failedOver(*healingAfter, "n1", "n4")
+		h.awaitFailover(*healingAfter, "n1", "n4")
 	}},
-	{name: "leader-without-agents", run: func(h *healing) {
+	{name: "leader-without-agents", run: func(h *healingCluster) {
 		h.agents.cut(true)
 		h.leaderEnds(10*time.Second + late)
 		h.agents.cut(false)
 		h.lead(h.leader)
 		h.nobodyFailedOver(*healingAfter + late)
 	}},
-	{name: "leader-cut-off", run: func(h *healing) {
+	{name: "leader-cut-off", run: func(h *healingCluster) {
 		h.agents.cut(true)
 		h.stores[slices.Index(h.managers, h.leader)].cut(true)
 		h.leaderEnds(4*time.Second + late)
@@ -85,7 +85,7 @@ var healingCases = []struct {
 		assert.Less(h, time.Since(h.struck), 7*time.Second+late)
 		h.nobodyFailedOver(*healingAfter + late)
 	}},
-	{name: "leader-frozen", run: func(h *healing) {
+	{name: "leader-frozen", run: func(h *healingCluster) {
 		frozen := h.leader
 		require.NoError(h, frozen.Freeze())
 		h.lead(frozen)
@@ -96,7 +96,7 @@ var healingCases = []struct {
 		<-frozen.Ended()
 		h.nobodyFailedOver(2**healingAfter + late)
 	}},
-	{name: "disk", settings: rebalance.AutoFailoverSettings{DiskPeriod: 20}, run: func(h *healing) {
+	{name: "disk", settings: rebalance.AutoFailoverSettings{DiskPeriod: 20}, run: func(h *healingCluster) {
 		request, err := http.NewRequestWithContext(h.ctx, http.MethodPost, "http://"+h.Nodes()[3].Faults+"/faults", strings.NewReader(`{"do": {"action": "full-disk"}}`))
 		require.NoError(h, err)
 		request.Header.Set("Content-Type", "application/json")
@@ -104,29 +104,29 @@ var healingCases = []struct {
 		require.NoError(h, err)
 		require.NoError(h, answer.Body.Close())
 		require.Equal(h, http.StatusCreated, answer.StatusCode)
-		assert.Contains(h, h.failedOver(12*time.Second+*healingAfter, "n3").Steps[0].Text, "the disk of n3")
+		assert.Contains(h, h.awaitFailover(12*time.Second+*healingAfter, "n3").Steps[0].Text, "the disk of n3")
 		assert.Zero(h, h.actives(3))
 	}},
-	{name: "in-rebalance", run: func(h *healing) {
+	{name: "in-rebalance", run: func(h *healingCluster) {
 		h.keep = []string{"n0", "n1", "n3"}
 		id := h.begin()
 		h.struck = time.Now()
 		h.Nodes()[3].Engine.Kill()
 		_, err := h.follow(id)
 		require.ErrorContains(h, err, "n3")
-		h.failedOver(*healingAfter, "n3")
+		h.awaitFailover(*healingAfter, "n3")
 	}},
-	{name: "frozen", run: func(h *healing) {
+	{name: "frozen", run: func(h *healingCluster) {
 		require.NoError(h, h.Nodes()[3].Engine.Freeze())
-		h.failedOver(*healingAfter, "n3")
+		h.awaitFailover(*healingAfter, "n3")
 		realtime.Hold(5 * time.Second)
 		require.NoError(h, h.Nodes()[3].Engine.Thaw())
 		realtime.Observe(time.Second)
 		assert.Zero(h, h.actives(3), "actives a second after waking")
 	}},
-	{name: "no-rebuild", settings: rebalance.AutoFailoverSettings{RebuildAfter: api.Never}, run: func(h *healing) {
+	{name: "no-rebuild", settings: rebalance.AutoFailoverSettings{RebuildAfter: api.Never}, run: func(h *healingCluster) {
 		h.powerOff(3)
-		h.failedOver(*healingAfter, "n3")
+		h.awaitFailover(*healingAfter, "n3")
 		ctx, cancel := context.WithTimeout(h.ctx, 5*time.Second)
 		defer cancel()
 		require.Error(h, h.journal.Sweep(ctx, h.clients[1], true))
@@ -135,7 +135,7 @@ var healingCases = []struct {
 		require.NoError(h, err)
 		h.finish(started.ID)
 	}},
-	{name: "maintenance", run: func(h *healing) {
+	{name: "maintenance", run: func(h *healingCluster) {
 		_, err := h.commands.StartMaintenance(h.ctx, time.Hour)
 		require.NoError(h, err)
 		h.powerOff(3)
@@ -144,7 +144,7 @@ var healingCases = []struct {
 		h.struck = time.Now()
 		_, err = h.commands.EndMaintenance(h.ctx)
 		require.NoError(h, err)
-		h.failedOver(*healingAfter, "n3")
+		h.awaitFailover(*healingAfter, "n3")
 	}},
 }
 
@@ -157,7 +157,7 @@ func TestHealing(t *testing.T) { //nolint:tparallel // other experiments would d
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			h := &healing{cluster: startNodes(t, max(5, c.nodes), processes.Options{Faults: true})}
+			h := &healingCluster{cluster: startNodes(t, max(5, c.nodes), processes.Options{Faults: true})}
 			h.open(max(1, c.replicas), c.groups, c.settings)
 			stop := h.journal.Start(h.ctx, h.clients[0])
 			defer stop()
@@ -178,7 +178,7 @@ func TestHealing(t *testing.T) { //nolint:tparallel // other experiments would d
 }
 
 // open starts the managers, which reach everything through wires, and creates the bucket.
-func (h *healing) open(replicas, groups int, settings rebalance.AutoFailoverSettings) {
+func (h *healingCluster) open(replicas, groups int, settings rebalance.AutoFailoverSettings) {
 	edits := map[string]rebalance.NodeEdit{}
 	for i, n := range h.Nodes() {
 		h.direct = append(h.direct, new(*n))
@@ -214,24 +214,24 @@ func (h *healing) open(replicas, groups int, settings rebalance.AutoFailoverSett
 	require.NoError(h, err)
 }
 
-func (h *healing) powerOff(nodes ...int) {
+func (h *healingCluster) powerOff(nodes ...int) {
 	for _, i := range nodes {
 		h.Nodes()[i].Agent.Kill()
 		h.Nodes()[i].Engine.Kill()
 	}
 }
 
-func (h *healing) status() client.Status {
+func (h *healingCluster) status() client.Status {
 	status, err := h.commands.Status(h.ctx)
 	require.NoError(h, err)
 	return status
 }
 
 // within waits for a status, until some time after the fault.
-func (h *healing) within(limit time.Duration, is func(client.Status) bool) client.Status {
+func (h *healingCluster) within(limit time.Duration, matches func(client.Status) bool) client.Status {
 	for {
 		status := h.status()
-		if is(status) {
+		if matches(status) {
 			return status
 		}
 		require.Less(h, time.Since(h.struck), limit, "%+v %+v", status.AutoFailover, status.Incidents)
@@ -239,8 +239,8 @@ func (h *healing) within(limit time.Duration, is func(client.Status) bool) clien
 	}
 }
 
-// failedOver waits until the map no longer has the nodes, which must be at about a certain time after the fault.
-func (h *healing) failedOver(at time.Duration, nodes ...string) api.Incident {
+// awaitFailover waits until the map no longer has the nodes, which must be at about a certain time after the fault.
+func (h *healingCluster) awaitFailover(at time.Duration, nodes ...string) api.Incident {
 	status := h.within(at+late, func(s client.Status) bool {
 		return !slices.ContainsFunc(nodes, func(node string) bool { return s.Buckets[0].Map.Nodes[node] != api.CopyCount{} })
 	})
@@ -254,12 +254,12 @@ func (h *healing) failedOver(at time.Duration, nodes ...string) api.Incident {
 	return status.Incidents[0]
 }
 
-func (h *healing) nobodyFailedOver(until time.Duration) {
+func (h *healingCluster) nobodyFailedOver(until time.Duration) {
 	realtime.Observe(until - time.Since(h.struck))
 	assert.False(h, slices.ContainsFunc(h.status().Members, func(m rebalance.Member) bool { return m.Membership != rebalance.Active }))
 }
 
-func (h *healing) leaderEnds(limit time.Duration) {
+func (h *healingCluster) leaderEnds(limit time.Duration) {
 	select {
 	case <-h.leader.Ended():
 	case <-time.After(limit):
@@ -268,15 +268,15 @@ func (h *healing) leaderEnds(limit time.Duration) {
 }
 
 // actives counts the active copies on an engine.
-func (h *healing) actives(node int) (count int) {
+func (h *healingCluster) actives(node int) (count int) {
 	n := h.nodes()[node]
 	engine, err := kv.Connect(h.ctx, kv.Endpoint{Node: n.Name, Addr: n.Addr, Credentials: login}, bucket)
 	require.NoError(h, err)
 	defer engine.Close()
 	copies, err := engine.VBucketStates(h.ctx)
 	require.NoError(h, err)
-	for _, is := range copies {
-		if is.State == mcbp.VBucketActive {
+	for _, info := range copies {
+		if info.State == mcbp.VBucketActive {
 			count++
 		}
 	}

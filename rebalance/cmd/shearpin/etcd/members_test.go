@@ -46,9 +46,9 @@ func freezeEtcdLeader(t *testing.T, s size, runs int) map[string]any {
 		}
 	}
 	assert.Zero(t, lost, "leases that were lost during the freeze")
-	figures := map[string]any{"runs": runs, "lost_leases": lost, "revoked_on_waking": revoked}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "lost_leases": lost, "revoked_on_waking": revoked}
+	c.check(values)
+	return values
 }
 
 // wipeMember starts the first of the endpoints as an empty cluster of its own, and then restarts all managers.
@@ -60,11 +60,11 @@ func wipeMember(t *testing.T, s size, runs int) map[string]any {
 	arg := func(flag string) *string { return &wiped.Args[slices.Index(wiped.Args, flag)+1] }
 	*arg("--initial-cluster") = *arg("--name") + "=" + *arg("--listen-peer-urls")
 	require.NoError(t, c.StartMembers(c.ctx, wiped))
-	var said string
+	var output string
 	for range runs {
 		c.dismiss()
 		c.manage(processes.InEtcd)
-		said = c.awaitProblem(wiped.Client + " belongs to etcd cluster")
+		output = c.awaitProblem(wiped.Client + " belongs to etcd cluster")
 		status, err := c.command("status", "--config", c.leader.Name+".yaml").CombinedOutput()
 		require.NoError(t, err)
 		assert.NotContains(t, string(status), "adopt")
@@ -73,9 +73,9 @@ func wipeMember(t *testing.T, s size, runs int) map[string]any {
 		}
 		c.finish(c.begin())
 	}
-	figures := map[string]any{"runs": runs, "said": said}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "said": output}
+	c.check(values)
+	return values
 }
 
 // emptyEtcd gives the managers an empty etcd, several times, and then the old one back.
@@ -84,34 +84,34 @@ func emptyEtcd(t *testing.T, s size, runs int) map[string]any {
 	c.finish(c.begin())
 	c.dismiss()
 	c.restartEtcd(func(data string) error { return os.Rename(data, data+".old") })
-	changes, said := c.changes(), ""
+	changes, output := c.changes(), ""
 	for range runs {
 		c.manage(processes.InEtcd)
-		said = c.awaitProblem("the cluster may already have a leader")
+		output = c.awaitProblem("the cluster may already have a leader")
 		c.dismiss()
 	}
 	assert.Equal(t, changes, c.changes(), "a manager with the empty store has changed a bucket")
 	c.restartEtcd(restore)
 	c.manage(processes.InEtcd)
 	c.finish(c.begin())
-	figures := map[string]any{"runs": runs, "said": said}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "said": output}
+	c.check(values)
+	return values
 }
 
 // awaitProblem returns the problem that `shearpin status` names with a text.
 func (c *cluster) awaitProblem(text string) string {
-	var said []byte
+	var output []byte
 	for range 20 {
-		said, _ = c.command("status", "--config", c.leader.Name+".yaml").CombinedOutput()
-		for line := range strings.Lines(string(said)) {
+		output, _ = c.command("status", "--config", c.leader.Name+".yaml").CombinedOutput()
+		for line := range strings.Lines(string(output)) {
 			if strings.Contains(line, text) {
 				return strings.TrimSpace(line)
 			}
 		}
 		realtime.BackOff(500 * time.Millisecond)
 	}
-	require.Fail(c, "the problem is not named", "%q is not in: %s", text, said)
+	require.Fail(c, "the problem is not named", "%q is not in: %s", text, output)
 	return ""
 }
 
@@ -129,9 +129,9 @@ func followRebalance(t *testing.T, s size, runs int) map[string]any {
 		})
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(filepath.Join(c.Dir(), "commands.yaml"), file, 0o600))
-		var said bytes.Buffer
+		var output bytes.Buffer
 		command := c.command("rebalance", "--config", "commands.yaml", "--keep", []string{"n0,n1,n2", "n0,n1,n2,n3"}[i%2])
-		command.Stdout, command.Stderr = &said, &said
+		command.Stdout, command.Stderr = &output, &output
 		require.NoError(t, command.Start())
 		require.Eventually(t, func() bool {
 			status, err := c.commands.Status(c.ctx)
@@ -140,12 +140,12 @@ func followRebalance(t *testing.T, s size, runs int) map[string]any {
 		realtime.Jitter(time.Duration(c.draw.IntN(1500)) * time.Millisecond)
 		_, err = c.etcd(c.Members()...).Delete(c.ctx, "/shearpin/leader")
 		require.NoError(t, err)
-		require.NoError(t, command.Wait(), "%s", &said)
+		require.NoError(t, command.Wait(), "%s", &output)
 		<-c.leader.Ended()
 		c.lead(c.leader)
 		c.revive()
 	}
-	figures := map[string]any{"runs": runs}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs}
+	c.check(values)
+	return values
 }

@@ -31,8 +31,8 @@ var noClock = []change{
 // uncompared makes writes succeed regardless of a key's value.
 func uncompared(key string) change {
 	return change{
-		"rebalance/store/etcd/client.go", "if is.value == \"\" {",
-		"if n := len(is.key) - len(\"" + key + "\"); is.value != \"\" && is.key[n:] == \"" + key + "\" {\n} else if is.value == \"\" {",
+		"rebalance/store/etcd/client.go", "if cond.value == \"\" {",
+		"if n := len(cond.key) - len(\"" + key + "\"); cond.value != \"\" && cond.key[n:] == \"" + key + "\" {\n} else if cond.value == \"\" {",
 	}
 }
 

@@ -9,21 +9,21 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// wire passes TCP connections on, unless it is cut.
-type wire struct {
+// tcpProxy passes TCP connections on, unless it is cut.
+type tcpProxy struct {
 	mu      sync.Mutex
 	severed bool
 	conns   []net.Conn
 }
 
 // to returns an address that leads to another one through the wire.
-func (w *wire) to(t *testing.T, addr string) string {
+func (p *tcpProxy) to(t *testing.T, addr string) string {
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	var running sync.WaitGroup
 	t.Cleanup(func() {
 		_ = listener.Close()
-		w.cut(true)
+		p.cut(true)
 		running.Wait()
 	})
 	running.Go(func() {
@@ -33,7 +33,7 @@ func (w *wire) to(t *testing.T, addr string) string {
 				return
 			}
 			far, err := new(net.Dialer).DialContext(t.Context(), "tcp", addr)
-			if err != nil || !w.carry(near, far) {
+			if err != nil || !p.carry(near, far) {
 				_ = near.Close()
 				continue
 			}
@@ -48,22 +48,22 @@ func (w *wire) to(t *testing.T, addr string) string {
 	return listener.Addr().String()
 }
 
-func (w *wire) carry(near, far net.Conn) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.severed {
+func (p *tcpProxy) carry(near, far net.Conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.severed {
 		_ = far.Close()
 		return false
 	}
-	w.conns = append(w.conns, near, far)
+	p.conns = append(p.conns, near, far)
 	return true
 }
 
-func (w *wire) cut(severed bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, conn := range w.conns {
+func (p *tcpProxy) cut(severed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, conn := range p.conns {
 		_ = conn.Close()
 	}
-	w.severed, w.conns = severed, nil
+	p.severed, p.conns = severed, nil
 }

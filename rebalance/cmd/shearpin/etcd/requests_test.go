@@ -106,7 +106,7 @@ func TestAFullEtcdRefusesAWriteThatWouldChangeNothing(t *testing.T) {
 	require.ErrorIs(t, try(), rpctypes.ErrNoSpace)
 }
 
-// A leader with a password must not log in for each renewal, and must go on when the password is changed.
+// A leader with a password must not log in for each renewal, and must continue when the password is changed.
 func TestLoginsAreRareAndThePasswordMayChange(t *testing.T) {
 	url := member(t)
 	admin, err := clientv3.New(clientv3.Config{Endpoints: []string{url}})

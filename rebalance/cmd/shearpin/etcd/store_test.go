@@ -21,7 +21,7 @@ import (
 
 // moveStore moves the store from a file into etcd, and back into a file.
 func moveStore(t *testing.T, s size, runs int) map[string]any {
-	figures := map[string]any{"runs": runs}
+	values := map[string]any{"runs": runs}
 	var times []time.Duration
 	afresh(t, runs, func(t *testing.T) {
 		c := start(t, s, processes.DefaultStore, processes.Options{})
@@ -43,10 +43,10 @@ func moveStore(t *testing.T, s size, runs int) map[string]any {
 			times = append(times, time.Since(began))
 			c.finish(c.begin())
 		}
-		c.check(figures)
+		c.check(values)
 	})
-	figures["new_map"] = within(t, 5*time.Second, times)
-	return figures
+	values["new_map"] = within(t, 5*time.Second, times)
+	return values
 }
 
 // mapVersion is the map that the first node gives to clients.
@@ -69,7 +69,7 @@ func cost(t *testing.T, s size, runs int) map[string]any {
 	etcd.settle() // the end of a rebalance is written a little later
 	before := etcd.revision()
 	realtime.Observe(30 * time.Second)
-	written := etcd.written(before)
+	written := etcd.writesAfter(before)
 	assert.Empty(t, written, "an idle leader writes")
 
 	require.NoError(t, errors.Join(file.writers.Stop(), etcd.writers.Stop()))
@@ -90,13 +90,13 @@ func cost(t *testing.T, s size, runs int) map[string]any {
 	slices.Sort(ratios)
 	longer := math.Round(100 * (ratios[len(ratios)/2] - 1))
 	assert.LessOrEqual(t, longer, 10.0, "percent that moves take longer with etcd than with a file")
-	figures := map[string]any{
+	values := map[string]any{
 		"runs": runs, "idle_writes": len(written), "moves_with_file": spread(times[file]), "moves_with_etcd": spread(times[etcd]),
 		"longer_percent": longer,
 	}
-	file.check(figures)
-	etcd.check(figures)
-	return figures
+	file.check(values)
+	etcd.check(values)
+	return values
 }
 
 // moveAll moves all vbuckets to these nodes, and returns how long that took.

@@ -44,9 +44,9 @@ func killBothLeaders(t *testing.T, s size, runs int) map[string]any {
 		c.revive()
 		require.NoError(t, c.StartMembers(t.Context(), member))
 	}
-	figures := map[string]any{"runs": runs, "next_leader": within(t, 12*time.Second, both), "replaced_with_etcd_leader_alone": replaced}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "next_leader": within(t, 12*time.Second, both), "replaced_with_etcd_leader_alone": replaced}
+	c.check(values)
+	return values
 }
 
 // noQuorum kills two of three members of etcd for a while.
@@ -75,7 +75,7 @@ func withoutQuorum(t *testing.T, s size, runs int, moving bool) map[string]any {
 		for _, m := range c.managers {
 			assert.False(t, c.leads(m), "%s leads without a store", m.Name)
 		}
-		unmapped = max(unmapped, c.unmapped())
+		unmapped = max(unmapped, c.countUnmapped())
 		require.NoError(t, c.StartMembers(t.Context(), lost...))
 		times = append(times, c.lead(nil))
 		if !moving {
@@ -83,15 +83,15 @@ func withoutQuorum(t *testing.T, s size, runs int, moving bool) map[string]any {
 		}
 		c.finish(id)
 	}
-	figures := map[string]any{
+	values := map[string]any{
 		"runs": runs, "outage_s": outage.Seconds(), "next_leader": within(t, 9*time.Second, times), "only_in_forward_map": unmapped,
 	}
-	c.check(figures)
-	return figures
+	c.check(values)
+	return values
 }
 
-// unmapped counts the vbuckets that are not active where the map of the first node has them.
-func (c *cluster) unmapped() (count int) {
+// countUnmapped counts the vbuckets that are not active where the map of the first node has them.
+func (c *cluster) countUnmapped() (count int) {
 	config, active := c.mapVersion(), map[string]map[uint16]kv.VBucketInfo{}
 	for _, n := range c.nodes() {
 		client, err := kv.Connect(c.ctx, kv.Endpoint{Node: n.Name, Addr: n.Addr, Credentials: login}, bucket)
@@ -124,9 +124,9 @@ func fullEtcd(t *testing.T, s size, runs int) map[string]any {
 		}
 		realtime.Observe(10 * time.Second)
 		assert.True(t, c.leads(c.leader), "the leader goes on while etcd is full")
-		said, err := c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
+		output, err := c.command("wait", "--healthy", "--timeout", "1s", "--config", c.leader.Name+".yaml").CombinedOutput()
 		require.Error(t, err)
-		assert.Regexp(t, "etcd is full.*shearpin etcd compact", string(said))
+		assert.Regexp(t, "etcd is full.*shearpin etcd compact", string(output))
 		c.leader.Kill()
 		c.revive()
 		for end := time.Now().Add(15 * time.Second); time.Now().Before(end); realtime.BackOff(time.Second) {
@@ -137,9 +137,9 @@ func fullEtcd(t *testing.T, s size, runs int) map[string]any {
 		c.makeRoom(client)
 		times = append(times, c.lead(nil))
 	}
-	figures := map[string]any{"runs": runs, "next_leader": within(t, 9*time.Second, times)}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs, "next_leader": within(t, 9*time.Second, times)}
+	c.check(values)
+	return values
 }
 
 // makeRoom deletes the filler, and then does what the manual says.
@@ -151,7 +151,7 @@ func (c *cluster) makeRoom(client *clientv3.Client) {
 
 // oldEtcd gives etcd the data back that it had before a rebalance and a new node.
 func oldEtcd(t *testing.T, s size, runs int) map[string]any {
-	figures := map[string]any{}
+	values := map[string]any{}
 	afresh(t, runs, func(t *testing.T) {
 		c := start(t, s, processes.InEtcd, processes.Options{Debug: true})
 		c.dismiss()
@@ -165,16 +165,16 @@ func oldEtcd(t *testing.T, s size, runs int) map[string]any {
 		changes := c.changes()
 		c.startManagers(processes.InEtcd) // the agents have seen a later term, so there may be no leader now
 		realtime.Observe(20 * time.Second)
-		add(figures, "touched_before_adopted", c.changes()-changes)
+		add(values, "touched_before_adopted", c.changes()-changes)
 		assert.Equal(t, changes, c.changes(), "a bucket was touched before it was adopted")
 		c.dismiss()
 		c.shearpin("buckets", "adopt", bucket, "--standalone", "--config", "m0.yaml")
 		c.manage(processes.InEtcd)
 		c.finish(c.begin())
-		c.check(figures)
+		c.check(values)
 	})
-	figures["runs"] = runs
-	return figures
+	values["runs"] = runs
+	return values
 }
 
 // swapEtcd does that under a running leader. Its key is there already, so only head shows what has happened.
@@ -222,9 +222,9 @@ func deleteLeader(t *testing.T, s size, runs int) map[string]any {
 		c.finish(id)
 		c.revive()
 	}
-	figures := map[string]any{"runs": runs}
-	c.check(figures)
-	return figures
+	values := map[string]any{"runs": runs}
+	c.check(values)
+	return values
 }
 
 // restartEtcd kills all members, and changes their folders before they start again.

@@ -63,12 +63,12 @@ func TestAMemberKeepsTheEtcdThatItBeganWith(t *testing.T) {
 				require.NoError(t, os.WriteFile(script, []byte(read(t, "systemd/start-etcd")), 0o700))
 				start := exec.CommandContext(t.Context(), script, "--flag")
 				start.Env = []string{"PATH=" + folders["own"], "STATE_DIRECTORY=" + data}
-				said, err := start.Output()
+				output, err := start.Output()
 				if c.want[i] == "none" {
 					require.Error(t, err)
 				} else {
 					require.NoError(t, err)
-					assert.Equal(t, c.want[i]+" --flag\n", string(said))
+					assert.Equal(t, c.want[i]+" --flag\n", string(output))
 				}
 			}
 		})

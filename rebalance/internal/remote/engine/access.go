@@ -43,14 +43,14 @@ type direct struct {
 	certificate bool
 }
 
-// Format prints only the node, whatever the verb, so that the password is never printed.
+// Format prints only the node, for any verb, so that the password is never printed.
 func (d direct) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "access to %v", d.endpoint) }
 
-// unauthenticated reports whether the engine has no authentication. That is the case if we need no credentials ourselves.
-func (d direct) unauthenticated() bool { return d.endpoint.Credentials.User == "" && !d.certificate }
+// isUnauthenticated reports whether the engine has no authentication. That is the case if we need no credentials ourselves.
+func (d direct) isUnauthenticated() bool { return d.endpoint.Credentials.User == "" && !d.certificate }
 
-// as connects with a client's login instead of our own. It also omits our certificate, so that the engine checks the password.
-func (d direct) as(ctx context.Context, user kv.Credentials, bucket string) (*kv.Client, error) {
+// connectAs connects with a client's login instead of our own. It also omits our certificate, so that the engine checks the password.
+func (d direct) connectAs(ctx context.Context, user kv.Credentials, bucket string) (*kv.Client, error) {
 	bare := func(config *tls.Config, err error) (*tls.Config, error) {
 		if config == nil || err != nil {
 			return config, err
@@ -71,13 +71,13 @@ func (d direct) as(ctx context.Context, user kv.Credentials, bucket string) (*kv
 }
 
 func (d direct) Login(ctx context.Context, user kv.Credentials, bucket string) error {
-	if d.unauthenticated() {
+	if d.isUnauthenticated() {
 		return nil
 	}
 	if user.User == "" {
 		return mgmt.ErrUnknownUser
 	}
-	client, err := d.as(ctx, user, bucket)
+	client, err := d.connectAs(ctx, user, bucket)
 	if err == nil {
 		return client.Close()
 	}
@@ -99,10 +99,10 @@ func (d direct) Login(ctx context.Context, user kv.Credentials, bucket string) e
 
 // MayChange tests the permission by setting the engine's current manifest again as this user.
 func (d direct) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
-	if d.unauthenticated() {
+	if d.isUnauthenticated() {
 		return nil
 	}
-	client, err := d.as(ctx, user, bucket)
+	client, err := d.connectAs(ctx, user, bucket)
 	if err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ type login struct {
 	Password string `json:"password"`
 }
 
-// Format prints only the user, whatever the verb, so that the password is never printed.
+// Format prints only the user, for any verb, so that the password is never printed.
 func (l login) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "login of %q", l.User) }
 
 // Limit is the timeout for the engine.
@@ -157,12 +157,12 @@ func (login) Limit() time.Duration { return loginTimeout }
 // loginTimeout is the agent's timeout for checking a login with its engine.
 const loginTimeout = 10 * time.Second
 
-func (t viaAgent) Login(ctx context.Context, user kv.Credentials, bucket string) error {
-	return t.call(ctx, t.node, "login", bucket, login{user.User, user.Password}, nil)
+func (a viaAgent) Login(ctx context.Context, user kv.Credentials, bucket string) error {
+	return a.call(ctx, a.node, "login", bucket, login{user.User, user.Password}, nil)
 }
 
-func (t viaAgent) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
-	return t.call(ctx, t.node, "may_change", bucket, login{user.User, user.Password}, nil)
+func (a viaAgent) MayChange(ctx context.Context, user kv.Credentials, bucket string) error {
+	return a.call(ctx, a.node, "may_change", bucket, login{user.User, user.Password}, nil)
 }
 
 // ListAt returns the list of nodes from the KV engine at an address, empty if it has none. The request goes through the node's agent,

@@ -122,9 +122,9 @@ func (r *reader) nextPage() (more bool, err error) {
 	return true, nil
 }
 
-func (t viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
+func (a viaAgent) Documents(ctx context.Context, of Copy) (iter.Seq2[verify.Document, error], func(), error) {
 	ask := func(q Question) (p page, err error) {
-		err = t.call(ctx, t.node, "documents", of.Bucket, q, &p)
+		err = a.call(ctx, a.node, "documents", of.Bucket, q, &p)
 		return p, err
 	}
 	first, err := ask(Question{VB: of.VB, Seqno: of.End, Values: of.Values})

@@ -64,7 +64,7 @@ type Options struct {
 type Engine struct {
 	Options
 	connections *enginecmd.Pool
-	watched     enginecmd.HandleTable[watched]
+	watched     enginecmd.HandleTable[watchedConn]
 	readers     enginecmd.HandleTable[*reader]
 	checker     healthChecker
 	// publishing is the lock that is held to compare the engine's map with a new one and replace it.
@@ -81,7 +81,7 @@ func New(o Options) *Engine {
 	e := &Engine{
 		Options:     o,
 		connections: enginecmd.NewPool(func(bucket string) (engineconn.KV, error) { return o.Dial(o.Node, bucket) }, true),
-		watched:     enginecmd.HandleTable[watched]{Limit: maxWatched, Discard: func(w watched) { _ = w.Close() }},
+		watched:     enginecmd.HandleTable[watchedConn]{Limit: maxWatched, Discard: func(w watchedConn) { _ = w.Close() }},
 		readers:     enginecmd.HandleTable[*reader]{Limit: maxReaders, Discard: func(r *reader) { r.end() }},
 	}
 	e.life, e.end = context.WithCancel(context.Background())
@@ -138,11 +138,11 @@ func (e *Engine) Do(
 func (e *Engine) Handlers() map[string]Handler {
 	all := map[string]Handler{
 		"connect":      Handle(e, false, e.connect),
-		"disconnected": Handle(e, false, e.disconnected),
+		"disconnected": Handle(e, false, e.awaitDisconnect),
 
 		"health_connect": Handle(e, false, e.healthConnect),
 		"health_noop":    Handle(e, false, e.healthNoop),
-		"health_lost":    Handle(e, false, e.healthLost),
+		"health_lost":    Handle(e, false, e.awaitHealthLost),
 		"health_unready": Handle(e, false, e.healthUnready),
 		"health_usage":   Handle(e, false, e.healthUsage),
 		"health_machine": Handle(e, false, e.healthMachine),

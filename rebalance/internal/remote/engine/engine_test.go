@@ -238,9 +238,9 @@ func TestDisablingTrafficInvalidatesTheCacheOfOtherConnections(t *testing.T) {
 	b := start(t, kvnode.Options{})
 	ctx, send := t.Context(), Send(b.call)
 	admits := func() bool {
-		is, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.ReadAdmission{})
+		admission, err := enginecmd.Ask(ctx, send, 0, "n1", "orders", enginecmd.ReadAdmission{})
 		require.NoError(t, err)
-		return is.Admits
+		return admission.Admits
 	}
 	require.NoError(t, enginecmd.Exec(ctx, send, 0, "n1", "orders", enginecmd.Admit{}))
 	assert.True(t, admits())
@@ -251,24 +251,24 @@ func TestDisablingTrafficInvalidatesTheCacheOfOtherConnections(t *testing.T) {
 	assert.False(t, admits())
 }
 
-// refusing is a connection to an engine that refuses the login.
-type refusing struct{ engineconn.KV }
+// refusingConn is a connection to an engine that refuses the login.
+type refusingConn struct{ engineconn.KV }
 
-func (refusing) Connected(context.Context) (<-chan struct{}, error) {
+func (refusingConn) Connected(context.Context) (<-chan struct{}, error) {
 	return nil, &kv.ConnectError{Step: kv.StepSASL, Err: mcbp.StatusAuthError}
 }
 
-func (refusing) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, error) {
+func (refusingConn) VBucketStates(context.Context) (map[uint16]kv.VBucketInfo, error) {
 	return nil, &kv.ConnectError{Step: kv.StepSASL, Err: mcbp.StatusAuthError}
 }
-func (refusing) Close() error { return nil }
+func (refusingConn) Close() error { return nil }
 
 // A connection that could not be made waits before it tries again. A new connection would not, so the pool must keep the old one.
 func TestARefusedConnectionKeepsItsBackoff(t *testing.T) {
 	dialled := 0
 	b := &agent{engine: New(Options{Frozen: time.Minute, Dial: func(string, string) (engineconn.KV, error) {
 		dialled++
-		return refusing{}, nil
+		return refusingConn{}, nil
 	}})}
 	defer func() { require.NoError(t, b.engine.Close()) }()
 	conn := b.dialLiveness(t)

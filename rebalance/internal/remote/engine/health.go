@@ -51,25 +51,25 @@ type state struct {
 }
 
 // attempt returns the live connection, or the attempt to get one.
-func (p *healthChecker) attempt() *attempt {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	last := p.current
-	if last != nil && !last.ended() {
+func (c *healthChecker) attempt() *attempt {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	last := c.current
+	if last != nil && !last.hasEnded() {
 		return last
 	}
 	a := &attempt{number: 1, done: make(chan struct{}), bucketLock: make(chan struct{}, 1)}
 	if last != nil {
 		a.number += last.number
 	}
-	p.current = a
-	p.work.Go(func() {
+	c.current = a
+	c.work.Go(func() {
 		defer close(a.done)
 		last.close()
-		if a.engine, a.err = p.connect(p.life); a.err != nil {
+		if a.engine, a.err = c.connect(c.life); a.err != nil {
 			return
 		}
-		ctx, cancel := context.WithTimeout(p.life, p.timeout)
+		ctx, cancel := context.WithTimeout(c.life, c.timeout)
 		defer cancel()
 		if a.version, a.err = a.engine.Version(ctx); a.err != nil {
 			_ = a.engine.Close()
@@ -85,8 +85,8 @@ func (a *attempt) close() {
 	}
 }
 
-// ended reports whether the attempt has failed, or its connection has ended.
-func (a *attempt) ended() bool {
+// hasEnded reports whether the attempt has failed, or its connection has ended.
+func (a *attempt) hasEnded() bool {
 	select {
 	case <-a.done:
 	default:
@@ -104,18 +104,18 @@ func (a *attempt) ended() bool {
 }
 
 // connection returns the connection with a number, nil if it has ended.
-func (p *healthChecker) connection(number uint64) *attempt {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if a := p.current; a != nil && a.number == number && !a.ended() {
+func (c *healthChecker) connection(number uint64) *attempt {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if a := c.current; a != nil && a.number == number && !a.hasEnded() {
 		return a
 	}
 	return nil
 }
 
-func (p *healthChecker) close() {
-	p.work.Wait()
-	p.current.close()
+func (c *healthChecker) close() {
+	c.work.Wait()
+	c.current.close()
 }
 
 // An engine that has just started has certificateTimeout to get its certificate, before the lack of one counts as a problem.
@@ -204,8 +204,8 @@ func (e *Engine) healthNoop(ctx context.Context, _ string, q Question) (any, err
 	return state{Waiting: err != nil}, nil
 }
 
-// healthLost waits until a connection has ended.
-func (e *Engine) healthLost(ctx context.Context, _ string, q Question) (any, error) {
+// awaitHealthLost waits until a connection has ended.
+func (e *Engine) awaitHealthLost(ctx context.Context, _ string, q Question) (any, error) {
 	a := e.checker.connection(q.Connection)
 	if a == nil {
 		return state{}, nil
@@ -261,21 +261,21 @@ func checkBuckets[T any](ctx context.Context, e *Engine, q Question, check func(
 // is cluster.NodeNoAgent.
 func Health(call Caller, frozen time.Duration) func(ctx context.Context, node string) (health.Connection, error) {
 	return func(ctx context.Context, node string) (health.Connection, error) { //nolint:contextcheck // the connection outlives the call
-		c := &remoteHealth{call: call, node: node, timeout: frozen / 4, done: make(chan struct{})}
-		err := c.connect(ctx)
+		h := &remoteHealth{call: call, node: node, timeout: frozen / 4, done: make(chan struct{})}
+		err := h.connect(ctx)
 		if broken := new(health.Trouble); errors.As(err, &broken) && *broken == *errBroken { // only a new attempt shows the cause
-			err = c.connect(ctx)
+			err = h.connect(ctx)
 		}
 		if err != nil {
 			return nil, err
 		}
 		var listening context.Context
-		listening, c.end = context.WithCancel(context.Background())
+		listening, h.end = context.WithCancel(context.Background())
 		go func() {
-			defer close(c.done)
-			c.awaitLoss(listening)
+			defer close(h.done)
+			h.awaitLoss(listening)
 		}()
-		return c, nil
+		return h, nil
 	}
 }
 
@@ -293,47 +293,47 @@ type remoteHealth struct {
 }
 
 // connect waits until the engine has answered. The agent may offer a connection that it opened before the engine froze, which proves nothing.
-func (c *remoteHealth) connect(ctx context.Context) error {
-	is, err := c.ask(ctx, "health_connect")
+func (h *remoteHealth) connect(ctx context.Context) error {
+	state, err := h.ask(ctx, "health_connect")
 	if err != nil {
 		return err
 	}
-	c.number, c.version = is.Connection, is.Version
-	return c.Noop(ctx)
+	h.number, h.version = state.Connection, state.Version
+	return h.Noop(ctx)
 }
 
 // ask repeats a request until the engine has answered. The agent must answer within the timeout, even if the engine does not.
-func (c *remoteHealth) ask(ctx context.Context, name string) (is state, err error) {
+func (h *remoteHealth) ask(ctx context.Context, name string) (state state, err error) {
 	for ctx.Err() == nil {
-		is, err = c.once(ctx, name)
-		if !is.Waiting || err != nil {
-			return is, err
+		state, err = h.once(ctx, name)
+		if !state.Waiting || err != nil {
+			return state, err
 		}
 	}
-	return is, context.Cause(ctx)
+	return state, context.Cause(ctx)
 }
 
-func (c *remoteHealth) once(ctx context.Context, name string) (is state, err error) {
-	asking, cancel := context.WithTimeout(ctx, c.timeout)
+func (h *remoteHealth) once(ctx context.Context, name string) (state state, err error) {
+	asking, cancel := context.WithTimeout(ctx, h.timeout)
 	defer cancel()
-	err = c.call(asking, c.node, name, "", Question{LimitMS: (c.timeout * 3 / 4).Milliseconds(), Connection: c.number}, &is)
+	err = h.call(asking, h.node, name, "", Question{LimitMS: (h.timeout * 3 / 4).Milliseconds(), Connection: h.number}, &state)
 	switch {
 	case err == nil, errors.As(err, new(*health.Trouble)):
-		return is, err
+		return state, err
 	case ctx.Err() != nil:
-		return is, context.Cause(ctx)
+		return state, context.Cause(ctx)
 	case errors.As(err, new(net.Error)): // the state of the connection to the agent has the details
-		return is, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}
+		return state, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: "its agent does not answer"}
 	}
-	return is, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: err.Error()}
+	return state, &health.Trouble{Problem: cluster.NodeNoAgent, Reason: err.Error()}
 }
 
 // awaitLoss blocks until the connection between agent and engine ends, or the agent can no longer report on it.
-func (c *remoteHealth) awaitLoss(ctx context.Context) {
-	for is := (state{Waiting: true}); is.Waiting && ctx.Err() == nil; {
-		is = state{}
-		q := Question{LimitMS: longPoll.Milliseconds(), Connection: c.number}
-		if err := c.call(ctx, c.node, "health_lost", "", q, &is); err != nil {
+func (h *remoteHealth) awaitLoss(ctx context.Context) {
+	for current := (state{Waiting: true}); current.Waiting && ctx.Err() == nil; {
+		current = state{}
+		q := Question{LimitMS: longPoll.Milliseconds(), Connection: h.number}
+		if err := h.call(ctx, h.node, "health_lost", "", q, &current); err != nil {
 			return
 		}
 	}
@@ -342,36 +342,36 @@ func (c *remoteHealth) awaitLoss(ctx context.Context) {
 // longPoll is how long a request waits at the agent for the end of a connection before it is repeated.
 const longPoll = 5 * time.Minute
 
-func (c *remoteHealth) Noop(ctx context.Context) error {
-	_, err := c.ask(ctx, "health_noop")
+func (h *remoteHealth) Noop(ctx context.Context) error {
+	_, err := h.ask(ctx, "health_noop")
 	return err
 }
 
-func (c *remoteHealth) Version(context.Context) (string, error) { return c.version, nil }
+func (h *remoteHealth) Version(context.Context) (string, error) { return h.version, nil }
 
-func (c *remoteHealth) Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error) {
-	err = c.call(ctx, c.node, "health_unready", "", Question{Connection: c.number, Buckets: buckets}, &loading)
+func (h *remoteHealth) Unready(ctx context.Context, buckets []string) (loading map[string]bool, err error) {
+	err = h.call(ctx, h.node, "health_unready", "", Question{Connection: h.number, Buckets: buckets}, &loading)
 	return loading, err
 }
 
-func (c *remoteHealth) Usage(ctx context.Context, buckets []string) (usage map[string]health.Usage, err error) {
-	err = c.call(ctx, c.node, "health_usage", "", Question{Connection: c.number, Buckets: buckets}, &usage)
+func (h *remoteHealth) Usage(ctx context.Context, buckets []string) (usage map[string]health.Usage, err error) {
+	err = h.call(ctx, h.node, "health_usage", "", Question{Connection: h.number, Buckets: buckets}, &usage)
 	return usage, err
 }
 
-func (c *remoteHealth) Machine(ctx context.Context) (report *hoststat.Report, err error) {
-	if c.oldAgent.Load() {
+func (h *remoteHealth) Machine(ctx context.Context) (report *hoststat.Report, err error) {
+	if h.oldAgent.Load() {
 		return nil, nil //nolint:nilnil // no report
 	}
-	err = c.call(ctx, c.node, "health_machine", "", Question{}, &report)
-	c.oldAgent.Store(errors.As(err, new(*wire.UnknownRequest)))
+	err = h.call(ctx, h.node, "health_machine", "", Question{}, &report)
+	h.oldAgent.Store(errors.As(err, new(*wire.UnknownRequest)))
 	return report, err
 }
 
-func (c *remoteHealth) Done() <-chan struct{} { return c.done }
+func (h *remoteHealth) Done() <-chan struct{} { return h.done }
 
-func (c *remoteHealth) Close() error {
-	c.end()
-	<-c.done
+func (h *remoteHealth) Close() error {
+	h.end()
+	<-h.done
 	return nil
 }

@@ -46,14 +46,14 @@ func TestAnEnginesHealthIsCheckedThroughItsAgent(t *testing.T) {
 	require.NoError(t, again.Close())
 }
 
-// frozen is an engine that answers once it is awake.
-type frozen struct {
+// frozenEngine is an engine that answers once it is awake.
+type frozenEngine struct {
 	health.Connection
 	awake chan struct{}
 	done  chan struct{}
 }
 
-func (f *frozen) Noop(ctx context.Context) error {
+func (f *frozenEngine) Noop(ctx context.Context) error {
 	select {
 	case <-f.awake:
 		return nil
@@ -61,13 +61,13 @@ func (f *frozen) Noop(ctx context.Context) error {
 		return ctx.Err()
 	}
 }
-func (f *frozen) Version(ctx context.Context) (string, error) { return "8", f.Noop(ctx) }
-func (f *frozen) Done() <-chan struct{}                       { return f.done }
-func (f *frozen) Close() error                                { return nil }
+func (f *frozenEngine) Version(ctx context.Context) (string, error) { return "8", f.Noop(ctx) }
+func (f *frozenEngine) Done() <-chan struct{}                       { return f.done }
+func (f *frozenEngine) Close() error                                { return nil }
 
 func TestAFrozenEngineIsNotMistakenForAMissingAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		engine := &frozen{awake: make(chan struct{}), done: make(chan struct{})}
+		engine := &frozenEngine{awake: make(chan struct{}), done: make(chan struct{})}
 		b := &agent{engine: New(Options{Frozen: time.Minute})}
 		b.engine.checker.connect = func(context.Context) (health.Connection, error) { return engine, nil }
 		defer func() { require.NoError(t, b.engine.Close()) }()

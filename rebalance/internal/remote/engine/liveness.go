@@ -79,23 +79,23 @@ func (l *LivenessConn) Close() error {
 // maxWatched is the maximum number of connections that only serve to notice when they break.
 const maxWatched = 1024
 
-// watched is a connection that only serves to notice when it breaks.
-type watched struct {
+// watchedConn is a connection that only serves to notice when it breaks.
+type watchedConn struct {
 	engineconn.KV
 	lost <-chan struct{}
 }
 
-// connect opens a new connection, and returns its ID for [Engine.disconnected].
+// connect opens a new connection, and returns its ID for [Engine.awaitDisconnect].
 func (e *Engine) connect(ctx context.Context, bucket string, _ Question) (any, error) {
-	is, lost, err := e.connections.Connect(ctx, bucket)
+	conn, lost, err := e.connections.Connect(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
-	return e.watched.Put(watched{is, lost})
+	return e.watched.Put(watchedConn{conn, lost})
 }
 
-// disconnected returns true when a connection has broken, and false if the manager should ask again.
-func (e *Engine) disconnected(ctx context.Context, _ string, q Question) (any, error) {
+// awaitDisconnect returns true when a connection has broken, and false if the manager should ask again.
+func (e *Engine) awaitDisconnect(ctx context.Context, _ string, q Question) (any, error) {
 	w, done, found := e.watched.Use(q.Connection)
 	if !found {
 		return true, nil

@@ -52,9 +52,9 @@ func TestAnEngineIsOnlyUpOnceItServesTLS(t *testing.T) {
 
 			soon, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
-			is, err := e.healthConnect(soon, "", Question{})
+			value, err := e.healthConnect(soon, "", Question{})
 			require.NoError(t, err)
-			require.Equal(t, state{Waiting: true}, is)
+			require.Equal(t, state{Waiting: true}, value)
 
 			if given.Store(event == "certificate"); event == "crash" {
 				plain.Kill()

@@ -13,8 +13,8 @@ import (
 
 // A manager relies on the end of a session that it can no longer keep.
 func TestALateHeartbeatDoesNotExtendASession(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		answer, err := m.ask(wire.BeatRequest, wire.Beat{LeaseMS: 5000})
 		require.NoError(t, err)

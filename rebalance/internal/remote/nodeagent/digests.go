@@ -33,8 +33,8 @@ func shorten(answer *wire.Answer, r *wire.Request) {
 	}
 }
 
-// encoded is an answer to a query, with its JSON and digest.
-type encoded struct {
+// encodedAnswer is an answer to a query, with its JSON and digest.
+type encodedAnswer struct {
 	copies workercmd.Copies
 	value  json.RawMessage
 	digest string
@@ -43,11 +43,11 @@ type encoded struct {
 // encodings has the last answer for each bucket. It is safe for concurrent use, and the zero value is empty.
 type encodings struct {
 	mu   sync.Mutex
-	last map[string]encoded
+	last map[string]encodedAnswer
 }
 
 // of returns an answer in packed form. After a change, it also forgets the buckets that are no longer running.
-func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []string) (encoded, error) {
+func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []string) (encodedAnswer, error) {
 	e.mu.Lock()
 	last, known := e.last[bucket]
 	e.mu.Unlock()
@@ -56,15 +56,15 @@ func (e *encodings) of(bucket string, copies workercmd.Copies, running func() []
 	}
 	value, err := json.Marshal(wire.Pack(copies))
 	if err != nil {
-		return encoded{}, err
+		return encodedAnswer{}, err
 	}
-	next, buckets := encoded{copies, value, digest(value)}, running()
+	next, buckets := encodedAnswer{copies, value, digest(value)}, running()
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if e.last == nil {
-		e.last = map[string]encoded{}
+		e.last = map[string]encodedAnswer{}
 	}
 	e.last[bucket] = next
-	maps.DeleteFunc(e.last, func(name string, _ encoded) bool { return !slices.Contains(buckets, name) })
+	maps.DeleteFunc(e.last, func(name string, _ encodedAnswer) bool { return !slices.Contains(buckets, name) })
 	return next, nil
 }

@@ -37,10 +37,10 @@ func TestAValueThatIsTooLargeIsLeftOut(t *testing.T) {
 func TestARepeatedAnswerIsEncodedOnce(t *testing.T) {
 	var e encodings
 	running := []string{"orders", "users"}
-	encode := func(bucket string, copies workercmd.Copies) encoded {
-		is, err := e.of(bucket, copies, func() []string { return running })
+	encode := func(bucket string, copies workercmd.Copies) encodedAnswer {
+		entry, err := e.of(bucket, copies, func() []string { return running })
 		require.NoError(t, err)
-		return is
+		return entry
 	}
 	copies := workercmd.Copies{Copies: map[uint16]workercmd.Copy{7: {HighSeqno: 1}}}
 	first := encode("orders", copies)

@@ -160,7 +160,7 @@ func (s *server) answer(ctx context.Context, name string, r *wire.Request, addr 
 		return s.encode(s.hello(ctx, r, addr, s.Clock.Now()))
 	case wire.BeatRequest:
 		defer s.recordAgain(ctx)
-		return s.encode(s.beat(r, s.Clock.Now()))
+		return s.encode(s.heartbeat(r, s.Clock.Now()))
 	}
 	w, err := s.find(name, r)
 	if err != nil {
@@ -313,7 +313,7 @@ func (s *server) encode(value any, err error) []byte { return s.text(s.result(va
 
 func (s *server) result(value any, err error) wire.Answer {
 	answer := wire.Answer{Error: s.Errors.Encode(err), Event: s.events.number(), Carried: s.Workers.Carried()}
-	if ready, ok := value.(encoded); ok && err == nil {
+	if ready, ok := value.(encodedAnswer); ok && err == nil {
 		answer.Value, answer.Digest = ready.value, ready.digest
 	} else if err == nil && value != nil {
 		if answer.Value, err = json.Marshal(value); err != nil {

@@ -59,7 +59,7 @@ type loadGuard struct {
 	hasLeader func() bool
 
 	mu sync.Mutex
-	// known is the load of the bucket that the agent last connected to under a manager. unknown means that it has found another one since.
+	// known is the incarnation of the bucket that the agent last connected to under a manager. unknown means that it has found another one since.
 	known   string
 	unknown bool
 }
@@ -67,19 +67,19 @@ type loadGuard struct {
 var errUnknownLoad = fmt.Errorf("the engine has restarted or been replaced while this agent had no manager: %w", mcbp.StatusTemporaryFailure)
 
 // find is [nodes.find] for the replications of one bucket.
-func (o *loadGuard) find(node string) (kv.Endpoint, bool) {
-	endpoint, ok := o.nodes.find(node)
+func (g *loadGuard) find(node string) (kv.Endpoint, bool) {
+	endpoint, ok := g.nodes.find(node)
 	endpoint.BeforeDCP = func(load string) error {
-		led := o.hasLeader()
-		o.mu.Lock()
-		defer o.mu.Unlock()
-		if node == o.nodes.own {
+		led := g.hasLeader()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if node == g.nodes.own {
 			if led {
-				o.known = load
+				g.known = load
 			}
-			o.unknown = load != o.known
+			g.unknown = load != g.known
 		}
-		if o.unknown && !led { // also at producers, where a connection would replace the new agent's
+		if g.unknown && !led { // also at producers, where a connection would replace the new agent's
 			return errUnknownLoad
 		}
 		return nil

@@ -33,64 +33,64 @@ func newEventLog() *eventLog { return &eventLog{max: maxEventBytes, more: make(c
 
 // add gives an event the next number. It does not block. Events about the states of copies are many and not urgent, so they wait for the
 // answer to the command that has caused them.
-func (n *eventLog) add(e wire.Event) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.last++
-	e.Number = n.last
+func (l *eventLog) add(e wire.Event) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.last++
+	e.Number = l.last
 	line, err := json.Marshal(e)
 	if err != nil { // the number is already used, and readers skip unknown kinds
-		line = fmt.Appendf(nil, `{"number":%d,"kind":"unreadable"}`, n.last)
+		line = fmt.Appendf(nil, `{"number":%d,"kind":"unreadable"}`, l.last)
 	}
 	line = append(line, '\n')
-	n.lines = append(n.lines, line)
-	n.size += len(line)
-	for n.size > n.max && len(n.lines) > 1 {
-		n.size -= len(n.lines[0])
-		n.lines[0] = nil
-		n.lines = n.lines[1:]
+	l.lines = append(l.lines, line)
+	l.size += len(line)
+	for l.size > l.max && len(l.lines) > 1 {
+		l.size -= len(l.lines[0])
+		l.lines[0] = nil
+		l.lines = l.lines[1:]
 	}
-	if n.unflushed++; e.Copy == nil || n.unflushed == eventsAtOnce {
-		n.wake()
+	if l.unflushed++; e.Copy == nil || l.unflushed == eventsAtOnce {
+		l.wake()
 	}
 }
 
 // flush makes readers send the events that are waiting for an answer.
-func (n *eventLog) flush() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.unflushed > 0 {
-		n.wake()
+func (l *eventLog) flush() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.unflushed > 0 {
+		l.wake()
 	}
 }
 
-// wakeAll makes all readers check again whether they may go on.
-func (n *eventLog) wakeAll() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.wake()
+// wakeAll makes all readers check again whether they may continue.
+func (l *eventLog) wakeAll() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.wake()
 }
 
-func (n *eventLog) wake() {
-	close(n.more)
-	n.more, n.unflushed = make(chan struct{}), 0
+func (l *eventLog) wake() {
+	close(l.more)
+	l.more, l.unflushed = make(chan struct{}), 0
 }
 
 // number returns the number of the last event.
-func (n *eventLog) number() uint64 {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.last
+func (l *eventLog) number() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.last
 }
 
 // after returns the first lines after a number, if there are any, and a channel that is closed when there are more.
-func (n *eventLog) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	first := n.last - uint64(len(n.lines)) + 1
-	if number+1 < first || number > n.last {
+func (l *eventLog) after(number uint64) (lines [][]byte, more <-chan struct{}, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	first := l.last - uint64(len(l.lines)) + 1
+	if number+1 < first || number > l.last {
 		return nil, nil, &wire.Gap{First: first}
 	}
-	lines = n.lines[number+1-first:]
-	return slices.Clone(lines[:min(len(lines), eventsAtOnce)]), n.more, nil
+	lines = l.lines[number+1-first:]
+	return slices.Clone(lines[:min(len(lines), eventsAtOnce)]), l.more, nil
 }

@@ -37,7 +37,7 @@ func (m *manager) openExchange() *openExchange {
 	e := &openExchange{httptest.NewRecorder(), m.t, orders, make(chan string, 100)}
 	go m.server.ServeHTTP(e, httptest.NewRequestWithContext(m.t.Context(), http.MethodPost, "/v1/exchange", body))
 	require.NoError(m.t, json.NewEncoder(orders).Encode(m.request))
-	e.written()
+	e.takeWrites()
 	return e
 }
 
@@ -48,8 +48,8 @@ func (e *openExchange) order(id string, c workercmd.Command) {
 	synctest.Wait()
 }
 
-// written describes each write since the last call, by the kinds of its events and the IDs of its answers.
-func (e *openExchange) written() (writes []string) {
+// takeWrites describes each write since the last call, by the kinds of its events and the IDs of its answers.
+func (e *openExchange) takeWrites() (writes []string) {
 	synctest.Wait()
 	for range len(e.writes) {
 		var parts []string
@@ -66,47 +66,47 @@ func (e *openExchange) written() (writes []string) {
 }
 
 func TestAnswersShareAWriteUnlessTheyAreUrgent(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		e := m.openExchange()
 		defer e.orders.Close()
-		s.engine.slow[0] = make(chan struct{})
+		a.engine.slow[0] = make(chan struct{})
 
 		e.order("alone", activate(3, 1))
-		assert.Equal(t, []string{"state_set alone"}, e.written())
+		assert.Equal(t, []string{"state_set alone"}, e.takeWrites())
 
 		e.order("slow", activate(3, 0))
 		e.order("a", activate(3, 1))
 		e.order("b", activate(3, 2))
-		assert.Empty(t, e.written())
+		assert.Empty(t, e.takeWrites())
 		actortest.Elapse(linger)
-		assert.Equal(t, []string{"state_set state_set a b"}, e.written(), "a slow order holds the others up only briefly")
+		assert.Equal(t, []string{"state_set state_set a b"}, e.takeWrites(), "a slow order holds the others up only briefly")
 
 		e.order("takeover", workercmd.Takeover{VB: 1})
-		assert.Equal(t, []string{"takeover"}, e.written())
-		s.events.Publish(dcp.ReplicationCrashed{Reason: io.EOF})
-		assert.Equal(t, []string{"replication_crashed"}, e.written())
+		assert.Equal(t, []string{"takeover"}, e.takeWrites())
+		a.events.Publish(dcp.ReplicationCrashed{Reason: io.EOF})
+		assert.Equal(t, []string{"replication_crashed"}, e.takeWrites())
 
 		e.order("c", activate(3, 1))
-		close(s.engine.slow[0])
-		assert.Equal(t, []string{"state_set state_set c slow"}, e.written())
+		close(a.engine.slow[0])
+		assert.Equal(t, []string{"state_set state_set c slow"}, e.takeWrites())
 
 		require.NoError(t, m.command(activate(3, 1)))
-		assert.Equal(t, []string{"state_set"}, e.written(), "an answer outside the exchange needs its events too")
+		assert.Equal(t, []string{"state_set"}, e.takeWrites(), "an answer outside the exchange needs its events too")
 	})
 }
 
 // The agent only keeps its latest events, so a command that sets many states must not hold all of them back.
 func TestManyEventsDoNotWaitForAnAnswer(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		e := m.openExchange()
 		defer e.orders.Close()
 		for vb := range uint16(eventsAtOnce) {
-			s.server.StateSet("orders", "n1", workercmd.CopyState{VB: vb})
+			a.server.StateSet("orders", "n1", workercmd.CopyState{VB: vb})
 		}
-		assert.Equal(t, eventsAtOnce, strings.Count(fmt.Sprint(e.written()), "state_set"))
+		assert.Equal(t, eventsAtOnce, strings.Count(fmt.Sprint(e.takeWrites()), "state_set"))
 	})
 }

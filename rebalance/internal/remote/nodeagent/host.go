@@ -161,7 +161,7 @@ func (h *Host) tree() supervisor.Spec {
 		Name: "agent of " + h.Node, Strategy: supervisor.RestForOne, Intensity: 3, Log: h.Log, Events: h.supervisorEvents,
 		Children: []supervisor.ChildSpec{
 			h.pool.Child(),
-			supervisor.Worker("server", func() actors.Process { return &serving{host: h} }, actors.WithKind("server")),
+			supervisor.Worker("server", func() actors.Process { return &serverProcess{host: h} }, actors.WithKind("server")),
 			h.newWatch().Child(),
 		},
 	}
@@ -260,15 +260,15 @@ func (h *Host) Status() Status {
 	return Status{}
 }
 
-// serving is the process that keeps a [server] open.
-type serving struct {
+// serverProcess is the process that keeps a [server] open.
+type serverProcess struct {
 	actors.Base
 	host   *Host
 	engine *engine.Engine
 	server *server
 }
 
-func (s *serving) Init(c *actors.Context) error {
+func (s *serverProcess) Init(c *actors.Context) error {
 	c.TrapExits() // so that Terminate closes the state file before the next server opens it
 	h := s.host
 	s.engine = engine.New(engine.Options{
@@ -308,7 +308,7 @@ func (s *serving) Init(c *actors.Context) error {
 // frozen is how long the engine may send nothing before it counts as frozen.
 const frozen = 5 * time.Second
 
-func (s *serving) Terminate(*actors.Context, error) {
+func (s *serverProcess) Terminate(*actors.Context, error) {
 	s.host.server.Store(nil)
 	_ = errors.Join(s.server.Close(), s.engine.Close()) // the next server reports what is wrong
 }
@@ -318,26 +318,26 @@ const reminderInterval = time.Minute
 
 type remind struct{}
 
-func (s *serving) HandleInfo(c *actors.Context, msg any) error {
+func (s *serverProcess) HandleInfo(c *actors.Context, msg any) error {
 	if _, ok := msg.(remind); !ok {
 		return s.Base.HandleInfo(c, msg)
 	}
 	c.SendAfter(reminderInterval, remind{})
-	s.remind()
+	s.logNoManager()
 	return nil
 }
 
-// remind logs that the agent has no manager. The node keeps working, so there may be no other sign of it.
-func (s *serving) remind() {
-	is := s.server.Status()
-	if is.Silence == 0 {
+// logNoManager logs that the agent has no manager. The node keeps working, so there may be no other sign of it.
+func (s *serverProcess) logNoManager() {
+	status := s.server.Status()
+	if status.Silence == 0 {
 		return
 	}
 	orphaned := 0
-	for _, vbs := range is.Orphaned {
+	for _, vbs := range status.Orphaned {
 		orphaned += len(vbs)
 	}
-	s.host.Log.Warn("no_manager", "part", "server", "node", s.host.Node, "silence", is.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
+	s.host.Log.Warn("no_manager", "part", "server", "node", s.host.Node, "silence", status.Silence.Round(time.Second), "orphaned_vbuckets", orphaned)
 }
 
 // stoppingTimeout leaves time for a standby to take over from a manager on the same machine.

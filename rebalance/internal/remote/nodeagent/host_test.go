@@ -20,20 +20,20 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/errdata"
 )
 
-// quiet is a listener to which nobody connects.
-type quiet struct{ closed chan struct{} }
+// idleListener is a listener to which nobody connects.
+type idleListener struct{ closed chan struct{} }
 
-func (q quiet) Accept() (net.Conn, error) {
-	<-q.closed
+func (l idleListener) Accept() (net.Conn, error) {
+	<-l.closed
 	return nil, net.ErrClosed
 }
 
-func (q quiet) Close() error {
-	close(q.closed)
+func (l idleListener) Close() error {
+	close(l.closed)
 	return nil
 }
 
-func (q quiet) Addr() net.Addr {
+func (l idleListener) Addr() net.Addr {
 	one, _ := net.Pipe()
 	return one.LocalAddr()
 }
@@ -45,7 +45,7 @@ func open(t *testing.T, state string, log *slog.Logger) (*Host, error) {
 		return kv.Endpoint{Node: node, Addr: addr, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("not there") }}
 	}
 	return Open(t.Context(), Options{
-		Node: "n1", Engine: "127.0.0.1:1", Listener: quiet{make(chan struct{})}, State: state, Log: log, Errors: &errdata.Codecs{},
+		Node: "n1", Engine: "127.0.0.1:1", Listener: idleListener{make(chan struct{})}, State: state, Log: log, Errors: &errdata.Codecs{},
 		Endpoint: endpoint, Own: func() kv.Endpoint { return endpoint("n1", "127.0.0.1:1") },
 	})
 }
@@ -84,12 +84,12 @@ func TestOneAgentPerNode(t *testing.T) {
 
 func TestAnAgentWithoutAManagerLogsThatOnceAMinute(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var said bytes.Buffer
-		h, err := open(t, "", slog.New(slog.NewTextHandler(&said, nil)))
+		var output bytes.Buffer
+		h, err := open(t, "", slog.New(slog.NewTextHandler(&output, nil)))
 		require.NoError(t, err)
 		actortest.Elapse(3*time.Minute + time.Second)
 		require.NoError(t, h.Close(t.Context()))
-		assert.Equal(t, 3, bytes.Count(said.Bytes(), []byte("no_manager")))
-		assert.Contains(t, said.String(), "msg=no_manager part=server node=n1 silence=3m0s orphaned_vbuckets=0")
+		assert.Equal(t, 3, bytes.Count(output.Bytes(), []byte("no_manager")))
+		assert.Contains(t, output.String(), "msg=no_manager part=server node=n1 silence=3m0s orphaned_vbuckets=0")
 	})
 }

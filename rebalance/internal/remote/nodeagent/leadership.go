@@ -101,11 +101,11 @@ func (l *leadership) admit(r *wire.Request, changes bool, now time.Time) error {
 // begin opens a session, and ends the previous one.
 func (l *leadership) begin(next leader, session string, arrived time.Time, lease time.Duration) {
 	l.leader, l.session, l.until = next, session, time.Time{}
-	l.beat(arrived, lease)
+	l.heartbeat(arrived, lease)
 }
 
-// beat extends the session to lease after the beat's arrival. It never shortens it.
-func (l *leadership) beat(arrived time.Time, lease time.Duration) {
+// heartbeat extends the session to lease after the heartbeat's arrival. It never shortens it.
+func (l *leadership) heartbeat(arrived time.Time, lease time.Duration) {
 	if until := arrived.Add(min(max(lease, 0), longestLease)); until.After(l.until) {
 		l.until = until
 	}

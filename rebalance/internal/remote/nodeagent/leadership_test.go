@@ -87,9 +87,9 @@ func TestRefusedHellos(t *testing.T) {
 func TestASessionEndsWithItsLease(t *testing.T) {
 	l := led(t)
 	r := from("m1", 5)
-	l.beat(start.Add(4*time.Second), 5*time.Second)
+	l.heartbeat(start.Add(4*time.Second), 5*time.Second)
 	require.NoError(t, l.admit(r, true, start.Add(8*time.Second)))
-	l.beat(start.Add(8*time.Second), -time.Second)
+	l.heartbeat(start.Add(8*time.Second), -time.Second)
 	assert.False(t, l.expire(start.Add(8*time.Second)), "a beat that was overtaken by others ends nothing")
 	assert.Error(t, l.admit(r, true, start.Add(9*time.Second)), "even if nobody has looked yet")
 	assert.True(t, l.expire(start.Add(20*time.Second)))

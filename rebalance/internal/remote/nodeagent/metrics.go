@@ -22,10 +22,10 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 }
 
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	is := c.status()
-	out <- prometheus.MustNewConstMetric(silenceDesc, prometheus.GaugeValue, is.Silence.Seconds())
+	status := c.status()
+	out <- prometheus.MustNewConstMetric(silenceDesc, prometheus.GaugeValue, status.Silence.Seconds())
 	orphaned := map[string]int{}
-	for bucket, vbs := range is.Orphaned {
+	for bucket, vbs := range status.Orphaned {
 		orphaned[strings.ToValidUTF8(bucket, "�")] += len(vbs) // two names may become the same label
 	}
 	for bucket, vbs := range orphaned {

@@ -32,7 +32,7 @@ type rival struct {
 
 // rivalry tracks which manager's orders may reach the node.
 type rivalry struct {
-	*site
+	*testAgent
 	rivals []*rival
 	// leads is the manager that last got a session, until its lease ends.
 	leads int
@@ -43,8 +43,8 @@ type rivalry struct {
 	wrong    []string
 }
 
-// heard is called when the node gets a change of a vbucket.
-func (r *rivalry) heard(vb uint16) {
+// handleChange is called when the node gets a change of a vbucket.
+func (r *rivalry) handleChange(vb uint16) {
 	from, known := r.of[vb]
 	switch {
 	case !known:
@@ -65,7 +65,7 @@ func (r *rivalry) welcome(i int) {
 	}
 }
 
-func (r *rivalry) beat(i int) {
+func (r *rivalry) heartbeat(i int) {
 	if _, err := r.rivals[i].ask(wire.BeatRequest, wire.Beat{LeaseMS: 5000}); err == nil {
 		r.until = time.Now().Add(5 * time.Second)
 	}
@@ -93,7 +93,7 @@ func (r *rivalry) step(s step) {
 	case 3:
 		r.order(s.Who, true)
 	case 4, 5:
-		r.beat(s.Who)
+		r.heartbeat(s.Who)
 	case 6:
 		actortest.Elapse([]time.Duration{time.Second, 3 * time.Second, 7 * time.Second}[s.Who])
 	case 7:
@@ -112,18 +112,18 @@ func TestOnlyTheLatestOfRivalManagersReachesTheNode(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		story := steps.Draw(rt, "story")
 		var wrong []string
-		onSite(t, "", func(t *testing.T, s *site) {
-			r := &rivalry{site: s, of: map[uint16]int{}, outcomes: map[uint16][]<-chan error{}}
+		withAgent(t, "", func(t *testing.T, a *testAgent) {
+			r := &rivalry{testAgent: a, of: map[uint16]int{}, outcomes: map[uint16][]<-chan error{}}
 			for i := range 3 {
-				r.rivals = append(r.rivals, &rival{manager: s.manager(fmt.Sprint("m", i), uint64(i))})
+				r.rivals = append(r.rivals, &rival{manager: a.manager(fmt.Sprint("m", i), uint64(i))})
 			}
-			s.engine.hears = r.heard
+			a.engine.hears = r.handleChange
 			r.rivals[0].leads(3)
 			r.until = time.Now().Add(5 * time.Second)
 			for _, one := range story {
 				r.step(one)
 			}
-			s.engine.come()
+			a.engine.come()
 			synctest.Wait()
 			for vb, outcomes := range r.outcomes {
 				for _, outcome := range outcomes {

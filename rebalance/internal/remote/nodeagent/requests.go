@@ -68,7 +68,7 @@ func (s *server) recordAgain(ctx context.Context) {
 	if s.unrecorded.Load() == nil {
 		return
 	}
-	if done, err := s.lockLeader(ctx); err == nil { // otherwise the next beat tries
+	if done, err := s.lockLeader(ctx); err == nil { // otherwise the next heartbeat tries
 		defer done()
 		s.unrecorded.Store(s.record(s.leadership.leader)) // the leader only changes under s.changing
 	}
@@ -87,7 +87,7 @@ func (s *server) lockLeader(ctx context.Context) (done func(), err error) {
 	}
 }
 
-// begin opens a session. If the same manager already has one, its requests go on, but the new session does not last longer than the old
+// begin opens a session. If the same manager already has one, its requests continue, but the new session does not last longer than the old
 // one: if this answer gets lost, the manager still counts from the last answered beat.
 func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Time, lease time.Duration) (session string, err error) {
 	s.mu.Lock()
@@ -124,8 +124,8 @@ func (s *server) begin(next leader, unrecorded *wire.Unrecorded, arrived time.Ti
 	return session, nil
 }
 
-// beat renews the session.
-func (s *server) beat(r *wire.Request, arrived time.Time) (any, error) {
+// heartbeat renews the session.
+func (s *server) heartbeat(r *wire.Request, arrived time.Time) (any, error) {
 	var b wire.Beat
 	if err := unmarshal(r.Args, &b); err != nil {
 		return nil, err
@@ -134,10 +134,10 @@ func (s *server) beat(r *wire.Request, arrived time.Time) (any, error) {
 	err := s.leadership.admit(r, true, s.Clock.Now())
 	if err == nil {
 		lease := time.Duration(b.LeaseMS) * time.Millisecond
-		if b.UntilMS != 0 { // the beat may have been delayed
+		if b.UntilMS != 0 { // the heartbeat may have been delayed
 			lease = min(lease, s.started.Add(time.Duration(b.UntilMS)*time.Millisecond).Sub(arrived))
 		}
-		s.leadership.beat(arrived, lease)
+		s.leadership.heartbeat(arrived, lease)
 	}
 	s.expire(s.Clock.Now())
 	s.mu.Unlock()

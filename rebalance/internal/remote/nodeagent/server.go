@@ -108,7 +108,7 @@ func newServer(o serverOptions) (*server, error) {
 	s.requests = s.handlers()
 	s.ctx, s.close = context.WithCancelCause(context.Background())
 	s.sessionCtx, s.endSession = context.WithCancelCause(s.ctx)
-	s.endSession(errClosed) // nobody leads yet
+	s.endSession(errClosed) // there is no leader yet
 	s.unsubscribe = []func(){
 		o.Events.Hear(func(e dcp.Event) { s.logEvent(e) }),
 		o.SupervisorEvents.Hear(func(e supervisor.Event) { s.logEvent(e) }),

@@ -46,8 +46,8 @@ var errs = &errdata.Codecs{
 // fakeEngine is a KV node that records its requests, and can delay its answers.
 type fakeEngine struct {
 	engineconn.KV
-	mu   sync.Mutex
-	told []string
+	mu       sync.Mutex
+	reported []string
 	// slow holds back the answers for a vbucket until it is closed. away is closed when the node can be connected to.
 	slow map[uint16]chan struct{}
 	away chan struct{}
@@ -97,7 +97,7 @@ func (*fakeEngine) Admits(context.Context) (bool, error) { return true, nil }
 
 func (e *fakeEngine) SetVBucket(_ context.Context, vb uint16, state mcbp.VBucketState, _ [][]string) error {
 	e.mu.Lock()
-	e.told = append(e.told, fmt.Sprintf("%d %v", vb, state))
+	e.reported = append(e.reported, fmt.Sprintf("%d %v", vb, state))
 	slow := e.slow[vb]
 	if e.hears != nil {
 		e.hears(vb)
@@ -109,10 +109,10 @@ func (e *fakeEngine) SetVBucket(_ context.Context, vb uint16, state mcbp.VBucket
 	return nil
 }
 
-func (e *fakeEngine) heard() []string {
+func (e *fakeEngine) receivedCommands() []string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return append([]string{}, e.told...)
+	return append([]string{}, e.reported...)
 }
 
 func (e *fakeEngine) Close() error { return nil }
@@ -135,8 +135,8 @@ func (replications) Heard() map[string]time.Time { return map[string]time.Time{"
 func (replications) Suspend()                    {}
 func (replications) Continue()                   {}
 
-// site is an agent in virtual time, with its server and its engine.
-type site struct {
+// testAgent is an agent in virtual time, with its server and its engine.
+type testAgent struct {
 	t      *testing.T
 	server *server
 	engine *fakeEngine
@@ -150,42 +150,42 @@ type site struct {
 	busy chan struct{}
 }
 
-func onSite(t *testing.T, path string, f func(t *testing.T, s *site)) {
+func withAgent(t *testing.T, path string, f func(t *testing.T, a *testAgent)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{
+		a := &testAgent{
 			t: t, engine: &fakeEngine{slow: map[uint16]chan struct{}{}, away: make(chan struct{})},
 			events: actors.NewBus[dcp.Event](), path: path, busy: make(chan struct{}),
 		}
-		s.engine.come()
+		a.engine.come()
 		log := slog.New(slog.DiscardHandler)
-		s.system = actors.NewSystem(actors.Options{Logger: log})
+		a.system = actors.NewSystem(actors.Options{Logger: log})
 		pool := bucketworker.New(bucketworker.Options{
-			System: s.system, Log: log, Dial: func(string, string) (engineconn.KV, error) { return s.engine, nil },
+			System: a.system, Log: log, Dial: func(string, string) (engineconn.KV, error) { return a.engine, nil },
 			Replicate: func(bucket, _ string, _ bucketworker.Settings) (supervisor.ChildSpec, bucketworker.Replications, error) {
 				return supervisor.Worker("replications", func() actors.Process {
 					if bucket == "slow" {
-						<-s.busy
+						<-a.busy
 					}
 					return &actors.Base{}
-				}), replications{prepared: &s.prepared}, nil
+				}), replications{prepared: &a.prepared}, nil
 			},
-			StateSet: func(bucket, node string, c workercmd.CopyState) { s.server.StateSet(bucket, node, c) },
+			StateSet: func(bucket, node string, c workercmd.CopyState) { a.server.StateSet(bucket, node, c) },
 		})
-		_, err := s.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{pool.Child()}}))
+		_, err := a.system.Start(t.Context(), supervisor.New(supervisor.Spec{Name: "top", Log: log, Children: []supervisor.ChildSpec{pool.Child()}}))
 		require.NoError(t, err)
-		s.open(pool)
+		a.open(pool)
 		defer func() {
-			assert.NoError(t, s.server.Close())
-			assert.NoError(t, s.system.Close(context.Background()))
+			assert.NoError(t, a.server.Close())
+			assert.NoError(t, a.system.Close(context.Background()))
 		}()
-		f(t, s)
+		f(t, a)
 	})
 }
 
-func (s *site) open(pool *bucketworker.Pool) {
+func (a *testAgent) open(pool *bucketworker.Pool) {
 	var err error
-	s.server, err = newServer(serverOptions{
-		Node: "n1", Workers: pool, State: s.path, Errors: errs, Events: s.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
+	a.server, err = newServer(serverOptions{
+		Node: "n1", Workers: pool, State: a.path, Errors: errs, Events: a.events, Log: slog.New(slog.DiscardHandler), Clock: actors.RealClock{},
 		User: func() string { return "" },
 		Requests: map[string]engine.Handler{
 			"wait": {Changes: true, Do: func(ctx context.Context, _ string, _ json.RawMessage) (any, error) {
@@ -195,30 +195,30 @@ func (s *site) open(pool *bucketworker.Pool) {
 			"panic": {Do: func(context.Context, string, json.RawMessage) (any, error) { panic("a mistake") }},
 		},
 	})
-	require.NoError(s.t, err)
+	require.NoError(a.t, err)
 }
 
 // manager is one incarnation of a manager.
 type manager struct {
-	*site
+	*testAgent
 	request wire.Request
 }
 
-func (s *site) manager(name string, revision uint64) *manager {
-	return &manager{s, wire.Request{Cluster: "c", Manager: name, Term: wire.Term{Revision: revision}}}
+func (a *testAgent) manager(name string, revision uint64) *manager {
+	return &manager{a, wire.Request{Cluster: "c", Manager: name, Term: wire.Term{Revision: revision}}}
 }
 
 // post sends a request and returns its answer.
-func (s *site) post(ctx context.Context, name string, r wire.Request) (wire.Answer, error) {
+func (a *testAgent) post(ctx context.Context, name string, r wire.Request) (wire.Answer, error) {
 	body, err := json.Marshal(r)
-	require.NoError(s.t, err)
+	require.NoError(a.t, err)
 	w := httptest.NewRecorder()
-	s.server.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name, strings.NewReader(string(body))))
+	a.server.ServeHTTP(w, httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/"+name, strings.NewReader(string(body))))
 	if w.Code != http.StatusOK {
 		return wire.Answer{}, fmt.Errorf("status %d: %s", w.Code, w.Body)
 	}
 	var answer wire.Answer
-	require.NoError(s.t, json.NewDecoder(w.Body).Decode(&answer))
+	require.NoError(a.t, json.NewDecoder(w.Body).Decode(&answer))
 	return answer, errs.Decode(answer.Error)
 }
 
@@ -286,11 +286,11 @@ func activate(epoch uint64, vb uint16) workercmd.Command {
 }
 
 func TestAManagerCommandsAnAgent(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		require.NoError(t, m.command(activate(3, 7)))
-		assert.Equal(t, []string{"7 active"}, s.engine.heard())
+		assert.Equal(t, []string{"7 active"}, a.engine.receivedCommands())
 		require.ErrorAs(t, m.command(activate(2, 7)), new(*dcp.StaleEpoch))
 		_, err := m.ask("unheard_of", nil)
 		require.ErrorAs(t, err, new(*wire.UnknownRequest))
@@ -303,11 +303,11 @@ func TestAManagerCommandsAnAgent(t *testing.T) {
 }
 
 func TestARepeatedRequestIsExecutedOnce(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		slow := make(chan struct{})
-		s.engine.slow[7] = slow
+		a.engine.slow[7] = slow
 		first := m.later("x", activate(3, 7))
 		again := m.later("x", activate(3, 7))
 		require.NoError(t, m.hello(), "the connection broke")
@@ -317,13 +317,13 @@ func TestARepeatedRequestIsExecutedOnce(t *testing.T) {
 			require.NoError(t, <-outcome)
 		}
 		require.NoError(t, m.commandAs("x", activate(3, 7)))
-		assert.Equal(t, []string{"7 active"}, s.engine.heard())
+		assert.Equal(t, []string{"7 active"}, a.engine.receivedCommands())
 	})
 }
 
 func TestTheNextRequestBeginsWhenTheFirstHasSucceeded(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		with := func(id string, first, next workercmd.Command) <-chan error {
 			name, args, err := wire.EncodeCommand(next)
@@ -333,34 +333,34 @@ func TestTheNextRequestBeginsWhenTheFirstHasSucceeded(t *testing.T) {
 			return m.later(id, first)
 		}
 		require.NoError(t, <-with("x", activate(3, 7), activate(3, 8)))
-		assert.Equal(t, []string{"7 active", "8 active"}, s.engine.heard())
+		assert.Equal(t, []string{"7 active", "8 active"}, a.engine.receivedCommands())
 		require.NoError(t, m.commandAs(wire.NextID("x"), activate(3, 8)))
-		assert.Len(t, s.engine.heard(), 2, "it is carried out once")
+		assert.Len(t, a.engine.receivedCommands(), 2, "it is carried out once")
 
 		require.ErrorAs(t, <-with("y", activate(2, 7), activate(3, 8)), new(*dcp.StaleEpoch))
-		assert.Len(t, s.engine.heard(), 2, "the first has failed")
+		assert.Len(t, a.engine.receivedCommands(), 2, "the first has failed")
 
 		slow := make(chan struct{})
-		s.engine.slow[9] = slow
+		a.engine.slow[9] = slow
 		require.NoError(t, <-with("z", activate(3, 7), activate(3, 9)), "the first answer does not wait for long")
 		next := m.later(wire.NextID("z"), activate(3, 9))
 		close(slow)
 		require.NoError(t, <-next)
-		assert.Equal(t, []string{"7 active", "9 active"}, s.engine.heard()[2:])
+		assert.Equal(t, []string{"7 active", "9 active"}, a.engine.receivedCommands()[2:])
 	})
 }
 
 func TestCommandsOfAReplacedManagerAreRefused(t *testing.T) {
-	onSite(t, filepath.Join(t.TempDir(), "agent.state"), func(t *testing.T, s *site) {
-		old, next := s.manager("m1", 1), s.manager("m2", 2)
+	withAgent(t, filepath.Join(t.TempDir(), "agent.state"), func(t *testing.T, a *testAgent) {
+		old, next := a.manager("m1", 1), a.manager("m2", 2)
 		old.leads(3)
 		require.NoError(t, next.hello())
 		require.ErrorAs(t, old.command(activate(3, 7)), new(*wire.OldTerm))
 		require.ErrorAs(t, old.hello(), new(*wire.OldTerm))
-		assert.Empty(t, s.engine.heard())
+		assert.Empty(t, a.engine.receivedCommands())
 
-		require.NoError(t, s.server.Close())
-		s.open(s.server.Workers)
+		require.NoError(t, a.server.Close())
+		a.open(a.server.Workers)
 		require.ErrorAs(t, old.hello(), new(*wire.OldTerm), "a restart of the agent does not help")
 		require.ErrorAs(t, next.command(activate(3, 7)), new(*wire.AgentRestarted))
 		require.NoError(t, next.hello())
@@ -369,24 +369,24 @@ func TestCommandsOfAReplacedManagerAreRefused(t *testing.T) {
 
 // A manager may reuse an epoch of its predecessor.
 func TestEachManagerHasToPrepareTheWorkers(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		s.manager("m1", 1).leads(3)
-		next := s.manager("m2", 2)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		a.manager("m1", 1).leads(3)
+		next := a.manager("m2", 2)
 		require.NoError(t, next.hello())
 		require.ErrorAs(t, next.command(activate(3, 7)), new(*dcp.StaleEpoch))
-		prepared := s.prepared.Load()
+		prepared := a.prepared.Load()
 		require.NoError(t, next.command(workercmd.Prepare{Epoch: 3}))
-		assert.Equal(t, prepared+1, s.prepared.Load(), "the replications hear of it too")
+		assert.Equal(t, prepared+1, a.prepared.Load(), "the replications hear of it too")
 		require.NoError(t, next.command(activate(3, 7)))
 		require.NoError(t, next.command(workercmd.Prepare{Epoch: 3}))
-		assert.Equal(t, prepared+1, s.prepared.Load())
+		assert.Equal(t, prepared+1, a.prepared.Load())
 	})
 }
 
 // A manager that was frozen for a minute wakes up with orders in its sockets.
 func TestASessionEndsWithoutHeartbeats(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		waits := begun(func() error {
 			_, err := m.ask("wait", nil)
@@ -397,12 +397,12 @@ func TestASessionEndsWithoutHeartbeats(t *testing.T) {
 		require.NoError(t, err)
 		actortest.Elapse(4 * time.Second)
 		require.NoError(t, m.command(activate(3, 6)))
-		assert.Zero(t, s.server.Status().Silence)
+		assert.Zero(t, a.server.Status().Silence)
 		actortest.Elapse(time.Minute)
 		require.ErrorAs(t, <-waits, new(*wire.NoSession))
 		require.ErrorAs(t, m.command(activate(3, 7)), new(*wire.NoSession))
-		assert.Equal(t, []string{"6 active"}, s.engine.heard())
-		status := s.server.Status()
+		assert.Equal(t, []string{"6 active"}, a.engine.receivedCommands())
+		status := a.server.Status()
 		assert.Equal(t, 59*time.Second, status.Silence)
 		assert.Equal(t, map[string][]uint16{"orders": {7}}, status.Orphaned)
 
@@ -412,41 +412,41 @@ func TestASessionEndsWithoutHeartbeats(t *testing.T) {
 }
 
 func TestUnsentCommandsEndWithTheSession(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		slow := make(chan struct{})
-		s.engine.slow[7] = slow
+		a.engine.slow[7] = slow
 		heard, queued := m.later("1st", activate(3, 7)), m.later("2nd", activate(3, 7))
-		s.engine.leave()
+		a.engine.leave()
 		unsent := m.later("3rd", activate(3, 8))
 		actortest.Elapse(6 * time.Second)
 		require.ErrorAs(t, <-queued, new(*wire.NoSession))
 		require.ErrorAs(t, <-unsent, new(*wire.NoSession))
-		s.engine.come()
+		a.engine.come()
 		close(slow)
 		require.NoError(t, <-heard, "it comes to its end")
-		assert.Equal(t, []string{"7 active"}, s.engine.heard())
+		assert.Equal(t, []string{"7 active"}, a.engine.receivedCommands())
 
 		require.NoError(t, m.hello())
 		require.NoError(t, m.commandAs("3rd", activate(3, 8)), "it is sent again, and begins only now")
-		assert.Equal(t, []string{"7 active", "8 active"}, s.engine.heard())
+		assert.Equal(t, []string{"7 active", "8 active"}, a.engine.receivedCommands())
 	})
 }
 
-// The answer to a hello may get lost. A failover counts from the last beat that was answered.
+// The answer to a hello may get lost. A failover counts from the last heartbeat that was answered.
 func TestAHelloDoesNotExtendTheLeaseOfEarlierCommands(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
-		s.engine.leave()
+		a.engine.leave()
 		unsent := m.later("1st", activate(3, 7))
 		actortest.Elapse(4 * time.Second)
 		require.NoError(t, m.hello())
 		actortest.Elapse(2 * time.Second)
-		s.engine.come()
+		a.engine.come()
 		require.ErrorAs(t, <-unsent, new(*wire.NoSession))
-		assert.Empty(t, s.engine.heard())
+		assert.Empty(t, a.engine.receivedCommands())
 		require.NoError(t, m.hello())
 		actortest.Elapse(4 * time.Second)
 		require.NoError(t, m.commandAs("1st", activate(3, 7)), "a session that continues none has its whole time")
@@ -455,11 +455,11 @@ func TestAHelloDoesNotExtendTheLeaseOfEarlierCommands(t *testing.T) {
 
 // A manager whose first session was interrupted has not prepared anything yet. The predecessor's commands may still be in flight.
 func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		old, next := s.manager("m1", 1), s.manager("m2", 2)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		old, next := a.manager("m1", 1), a.manager("m2", 2)
 		old.leads(3)
 		slow := make(chan struct{})
-		s.engine.slow[7] = slow
+		a.engine.slow[7] = slow
 		heard := old.later("1st", activate(3, 7))
 		require.NoError(t, next.hello())
 		actortest.Elapse(6 * time.Second)
@@ -480,32 +480,32 @@ func TestAManagerWhoseFirstSessionExpiredStillHasToPrepare(t *testing.T) {
 
 // After an end request, the agent of a failed-over node must start no command, even if the request has to wait for another bucket.
 func TestABucketThatIsEndingStartsNoCommand(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
-		s.engine.leave()
+		a.engine.leave()
 		unsent := m.later("1st", activate(3, 7))
-		begun(func() error { return s.server.Workers.Start(context.Background(), "slow", "n1") })
+		begun(func() error { return a.server.Workers.Start(context.Background(), "slow", "n1") })
 		ended := begun(func() error {
 			_, err := m.ask(wire.EndRequest, wire.End{})
 			return err
 		})
-		s.engine.come()
+		a.engine.come()
 		synctest.Wait()
-		assert.Empty(t, s.engine.heard())
-		close(s.busy)
+		assert.Empty(t, a.engine.receivedCommands())
+		close(a.busy)
 		require.NoError(t, <-ended)
 		require.Error(t, <-unsent)
 	})
 }
 
 func TestARequestThatCannotStartInTimeIsRefused(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		m.request.BeginMS = 100
 		r, w := m.request, work{changes: true}
-		_, err := s.server.order("takeover", &r, w, time.Now().Add(-time.Second))
+		_, err := a.server.order("takeover", &r, w, time.Now().Add(-time.Second))
 		assert.Equal(t, &wire.TooLate{Request: "takeover"}, err)
 	})
 }
@@ -552,12 +552,12 @@ func (m *manager) exchange(ctx context.Context, name string, after uint64, order
 }
 
 func TestEventsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		ctx, leave := context.WithCancel(t.Context())
 		lines := m.events(ctx, 0)
-		s.events.Publish(dcp.StreamEnded{VB: 1})
+		a.events.Publish(dcp.StreamEnded{VB: 1})
 		assert.Contains(t, <-lines, `"number":1,"kind":"stream_ended"`)
 		actortest.Elapse(time.Minute)
 		answer, err := m.ask("set_state", activate(3, 7))
@@ -574,7 +574,7 @@ func TestEventsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
 
 		last := m.events(t.Context(), 1)
 		assert.Contains(t, <-last, `"number":2`)
-		require.NoError(t, s.manager("m2", 2).hello())
+		require.NoError(t, a.manager("m2", 2).hello())
 		assert.Contains(t, <-last, "old_term")
 		_, open = <-last
 		assert.False(t, open)
@@ -582,11 +582,11 @@ func TestEventsComeBeforeTheAnswersThatTheyExplain(t *testing.T) {
 }
 
 func TestCommandsAreAnsweredInTheEventStream(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
-		m := s.manager("m1", 1)
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
+		m := a.manager("m1", 1)
 		m.leads(3)
 		slow := make(chan struct{})
-		s.engine.slow[7] = slow
+		a.engine.slow[7] = slow
 		orders, in := io.Pipe()
 		lines := m.exchange(t.Context(), wire.ExchangeRequest, 0, orders)
 		for vb := range uint16(3) {
@@ -622,23 +622,23 @@ func TestCommandsAreAnsweredInTheEventStream(t *testing.T) {
 }
 
 func TestTheEventLogIsBounded(t *testing.T) {
-	n := newEventLog()
-	n.max = 1000
+	l := newEventLog()
+	l.max = 1000
 	for range 3 {
-		n.add(wire.Event{Kind: strings.Repeat("x", n.max/2)})
+		l.add(wire.Event{Kind: strings.Repeat("x", l.max/2)})
 	}
-	assert.Len(t, n.lines, 1)
-	_, _, err := n.after(1)
+	assert.Len(t, l.lines, 1)
+	_, _, err := l.after(1)
 	assert.Equal(t, &wire.Gap{First: 3}, err)
-	_, _, err = n.after(4)
+	_, _, err = l.after(4)
 	assert.Error(t, err, "that is somebody else's number")
-	lines, _, err := n.after(2)
+	lines, _, err := l.after(2)
 	require.NoError(t, err)
 	assert.Len(t, lines, 1)
-	lines, more, err := n.after(3)
+	lines, more, err := l.after(3)
 	require.NoError(t, err)
 	assert.Empty(t, lines)
-	n.add(wire.Event{})
+	l.add(wire.Event{})
 	<-more
 }
 
@@ -666,7 +666,7 @@ func TestStoredAnswersExpire(t *testing.T) {
 }
 
 func TestMalformedHTTPRequestsAreRefused(t *testing.T) {
-	onSite(t, "", func(t *testing.T, s *site) {
+	withAgent(t, "", func(t *testing.T, a *testAgent) {
 		for _, c := range []struct {
 			method, path, body string
 			length             int64
@@ -685,7 +685,7 @@ func TestMalformedHTTPRequestsAreRefused(t *testing.T) {
 			r := httptest.NewRequestWithContext(t.Context(), c.method, c.path, strings.NewReader(c.body))
 			r.ContentLength = c.length
 			w := httptest.NewRecorder()
-			s.server.ServeHTTP(w, r)
+			a.server.ServeHTTP(w, r)
 			assert.Equal(t, c.status, w.Code, "%s: %s", c.path, w.Body)
 		}
 	})
@@ -693,8 +693,8 @@ func TestMalformedHTTPRequestsAreRefused(t *testing.T) {
 
 func TestATermThatIsNotOnDiskAllowsNoChange(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state")
-	onSite(t, path, func(t *testing.T, s *site) {
-		first, second := s.manager("first", 1), s.manager("second", 2)
+	withAgent(t, path, func(t *testing.T, a *testAgent) {
+		first, second := a.manager("first", 1), a.manager("second", 2)
 		first.leads(1)
 		require.NoError(t, os.Rename(path, path+".aside"))
 		require.NoError(t, os.Mkdir(path, 0o700)) // permissions wouldn't stop root
@@ -706,14 +706,14 @@ func TestATermThatIsNotOnDiskAllowsNoChange(t *testing.T) {
 		beat()
 		require.ErrorAs(t, second.command(workercmd.Prepare{Epoch: 2}), new(*wire.Unrecorded))
 		require.ErrorAs(t, first.command(workercmd.Prepare{Epoch: 3}), new(*wire.OldTerm))
-		assert.EqualValues(t, 1, s.prepared.Load())
+		assert.EqualValues(t, 1, a.prepared.Load())
 
 		require.NoError(t, os.Remove(path))
 		require.NoError(t, os.Rename(path+".aside", path))
 		beat()
 		require.NoError(t, second.command(workercmd.Prepare{Epoch: 2}))
-		require.NoError(t, s.server.Close())
-		s.open(s.server.Workers)
+		require.NoError(t, a.server.Close())
+		a.open(a.server.Workers)
 		require.ErrorAs(t, first.hello(), new(*wire.OldTerm))
 	})
 }

@@ -21,18 +21,18 @@ func (h *Host) newWatch() *health.Monitor {
 		},
 		Buckets: func(string) []string { return nil },
 		Heard:   h.pool.Heard,
-		Connect: health.Connector(h.nodes.find, frozen, nil), Frozen: frozen, Silent: silent, Changed: h.nodeChanged, Log: h.Log,
+		Connect: health.Connector(h.nodes.find, frozen, nil), Frozen: frozen, Silent: silent, Changed: h.handleNodeChanged, Log: h.Log,
 	})
 }
 
 func silent(n health.Node) error { return fmt.Errorf("node %s is silent (%s)", n.Name, n.Problem) }
 
-func (h *Host) nodeChanged(is health.Change) {
+func (h *Host) handleNodeChanged(change health.Change) {
 	switch {
-	case is.After.Gone():
-		h.pool.Silent(is.After.Name, silent(is.After))
-	case is.Before.State == cluster.NodeDown:
-		h.connections.Returned(is.After.Name)
-		h.pool.Returned(is.After.Name)
+	case change.After.Gone():
+		h.pool.Silent(change.After.Name, silent(change.After))
+	case change.Before.State == cluster.NodeDown:
+		h.connections.Returned(change.After.Name)
+		h.pool.Returned(change.After.Name)
 	}
 }

@@ -38,13 +38,13 @@ func start(t *testing.T) (func() kv.Endpoint, engine.Caller) {
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, node.Close()) })
 	endpoint := func() kv.Endpoint { return kv.Endpoint{Node: "n1", Addr: node.Addr()} }
-	beside := engine.New(engine.Options{
+	remote := engine.New(engine.Options{
 		Node: "n1", Endpoint: endpoint, Frozen: 10 * time.Second, Log: slog.New(slog.DiscardHandler),
 		Dial: func(_, bucket string) (engineconn.KV, error) { return engineconn.New(endpoint, bucket, nil), nil },
 	})
-	t.Cleanup(func() { require.NoError(t, beside.Close()) })
-	handlers := Requests(beside)
-	handlers["connect"] = beside.Handlers()["connect"]
+	t.Cleanup(func() { require.NoError(t, remote.Close()) })
+	handlers := Requests(remote)
+	handlers["connect"] = remote.Handlers()["connect"]
 	call := func(ctx context.Context, _, request, bucket string, args, answer any) error {
 		handler, known := handlers[request]
 		if !known {
@@ -149,9 +149,9 @@ func TestEnginesAnswerTheSameThroughTheirAgents(t *testing.T) {
 
 func TestAnOlderManagerCreatesBucketsAndPublishesMaps(t *testing.T) {
 	_, call := start(t)
-	is, err := enginecmd.CreateBucket(t.Context(), send(call), "n1", enginecmd.Create{Bucket: "orders"})
+	created, err := enginecmd.CreateBucket(t.Context(), send(call), "n1", enginecmd.Create{Bucket: "orders"})
 	require.NoError(t, err)
-	assert.Equal(t, enginecmd.Created{Found: true, VBuckets: 4}, is)
+	assert.Equal(t, enginecmd.Created{Found: true, VBuckets: 4}, created)
 	publish := enginecmd.Publish{Bucket: "orders", Epoch: 2, Revision: 7, Config: []byte(`{"rev":7,"revEpoch":2}`)}
 	require.NoError(t, enginecmd.Exec(t.Context(), send(call), 0, "n1", "orders", publish))
 	publish.Epoch = 1

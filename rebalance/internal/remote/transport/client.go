@@ -81,9 +81,9 @@ type connection struct {
 }
 
 // RoundTrip implements [http.RoundTripper].
-func (l *roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
-	c := l.acquire() //nolint:contextcheck // the connection outlives the request
-	defer l.release(c)
+func (rt *roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
+	c := rt.acquire() //nolint:contextcheck // the connection outlives the request
+	defer rt.release(c)
 	select {
 	case <-c.done:
 	case <-r.Context().Done():
@@ -103,40 +103,40 @@ func (l *roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
 		err = refused
 	}
 	if c.conn.Available() == 0 { // it is closed, or accepts no further requests
-		l.retire(c)
+		rt.retire(c)
 	}
 	return nil, err
 }
 
 // acquire returns the current connection, or starts to open one. Requests that arrive meanwhile share it.
-func (l *roundTripper) acquire() *connection {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if c := l.current; c != nil && !c.ended() {
+func (rt *roundTripper) acquire() *connection {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	if c := rt.current; c != nil && !c.hasEnded() {
 		c.waiting++
 		return c
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	c := &connection{done: make(chan struct{}), cancel: cancel, waiting: 1}
-	l.current = c
+	rt.current = c
 	go func() {
 		defer cancel()
 		settings := http.Transport{
-			DialContext:        func(ctx context.Context, _, _ string) (net.Conn, error) { return l.open(ctx, c) },
+			DialContext:        func(ctx context.Context, _, _ string) (net.Conn, error) { return rt.open(ctx, c) },
 			DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
 		}
 		settings.HTTP2, settings.Protocols = protocol()
 		c.conn, c.err = settings.NewClientConn(ctx, "http", "agent:1") // open has already set up TLS
 		close(c.done)
 		if c.err == nil {
-			c.conn.SetStateHook(func(*http.ClientConn) { l.closeIfIdle(c) })
+			c.conn.SetStateHook(func(*http.ClientConn) { rt.closeIfIdle(c) })
 		}
-		l.closeIfIdle(c)
+		rt.closeIfIdle(c)
 	}()
 	return c
 }
 
-func (c *connection) ended() bool {
+func (c *connection) hasEnded() bool {
 	select {
 	case <-c.done:
 		return c.err != nil || c.conn.Err() != nil
@@ -145,29 +145,29 @@ func (c *connection) ended() bool {
 	}
 }
 
-func (l *roundTripper) release(c *connection) {
-	l.mu.Lock()
+func (rt *roundTripper) release(c *connection) {
+	rt.mu.Lock()
 	c.waiting--
-	l.mu.Unlock()
-	l.closeIfIdle(c)
+	rt.mu.Unlock()
+	rt.closeIfIdle(c)
 }
 
 // retire stops new requests from using c.
-func (l *roundTripper) retire(c *connection) {
-	l.mu.Lock()
+func (rt *roundTripper) retire(c *connection) {
+	rt.mu.Lock()
 	c.retired = true
-	if l.current == c {
-		l.current = nil
+	if rt.current == c {
+		rt.current = nil
 	}
-	l.mu.Unlock()
-	l.closeIfIdle(c)
+	rt.mu.Unlock()
+	rt.closeIfIdle(c)
 }
 
 // closeIfIdle closes c if it is retired and has no more requests.
-func (l *roundTripper) closeIfIdle(c *connection) {
-	l.mu.Lock()
+func (rt *roundTripper) closeIfIdle(c *connection) {
+	rt.mu.Lock()
 	idle := c.retired && c.waiting == 0
-	l.mu.Unlock()
+	rt.mu.Unlock()
 	if !idle {
 		return
 	}
@@ -182,29 +182,29 @@ func (l *roundTripper) closeIfIdle(c *connection) {
 }
 
 // CloseIdleConnections is called by [http.Client.CloseIdleConnections].
-func (l *roundTripper) CloseIdleConnections() {
-	l.mu.Lock()
-	c := l.current
-	l.mu.Unlock()
+func (rt *roundTripper) CloseIdleConnections() {
+	rt.mu.Lock()
+	c := rt.current
+	rt.mu.Unlock()
 	if c != nil {
-		l.retire(c)
+		rt.retire(c)
 	}
 }
 
 // open opens a secure connection: with TLS, or without it on this machine.
-func (l *roundTripper) open(ctx context.Context, c *connection) (net.Conn, error) {
-	if l.peers == nil {
-		conn, err := l.dial(ctx)
-		if err == nil && !local(conn.RemoteAddr()) {
+func (rt *roundTripper) open(ctx context.Context, c *connection) (net.Conn, error) {
+	if rt.peers == nil {
+		conn, err := rt.dial(ctx)
+		if err == nil && !isLocal(conn.RemoteAddr()) {
 			return nil, errors.Join(&PlainError{Addr: conn.RemoteAddr().String()}, conn.Close()) // nothing was sent
 		}
 		return conn, err
 	}
-	config, err := clientTLS(l.node, l.peers)
+	config, err := clientTLS(rt.node, rt.peers)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := l.dial(ctx)
+	conn, err := rt.dial(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -213,7 +213,7 @@ func (l *roundTripper) open(ctx context.Context, c *connection) (net.Conn, error
 		_ = conn.Close()
 		return nil, withLikelyCause(err)
 	}
-	return &refusalWatcher{Conn: secure, node: l.node, refused: &c.refused}, nil
+	return &refusalWatcher{Conn: secure, node: rt.node, refused: &c.refused}, nil
 }
 
 // withLikelyCause adds a likely cause to a failed handshake: an agent without TLS sees a malformed request, and closes the connection.
@@ -236,19 +236,19 @@ type refusalWatcher struct {
 	refused *atomic.Pointer[RefusedError]
 }
 
-func (l *refusalWatcher) Read(p []byte) (int, error) {
-	n, err := l.Conn.Read(p)
+func (w *refusalWatcher) Read(p []byte) (int, error) {
+	n, err := w.Conn.Read(p)
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-		l.refused.Store(&RefusedError{Node: l.node, Err: err})
+		w.refused.Store(&RefusedError{Node: w.node, Err: err})
 	}
 	return n, err
 }
 
-func (l *refusalWatcher) Write(p []byte) (int, error) {
-	n, err := l.Conn.Write(p)
+func (w *refusalWatcher) Write(p []byte) (int, error) {
+	n, err := w.Conn.Write(p)
 	if err != nil { // the other end has closed the connection, and may have sent the reason
-		_ = l.SetReadDeadline(time.Now().Add(alertTimeout))
-		_, _ = l.Read(make([]byte, 1))
+		_ = w.SetReadDeadline(time.Now().Add(alertTimeout))
+		_, _ = w.Read(make([]byte, 1))
 	}
 	return n, err
 }

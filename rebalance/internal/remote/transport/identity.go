@@ -30,16 +30,16 @@ func (e *IdentityError) Error() string {
 	if len(e.Is) == 0 {
 		return fmt.Sprintf("the certificate has no identity: it needs the URI %s", e.Wanted)
 	}
-	is := make([]string, len(e.Is))
+	current := make([]string, len(e.Is))
 	for i, id := range e.Is {
-		is[i] = string(id)
+		current[i] = string(id)
 	}
-	return fmt.Sprintf("the certificate is for %s, not for %s", strings.Join(is, ", "), e.Wanted)
+	return fmt.Sprintf("the certificate is for %s, not for %s", strings.Join(current, ", "), e.Wanted)
 }
 
 // check returns an *[IdentityError] unless the certificate is for id.
 func (id Identity) check(certificate *x509.Certificate) error {
-	var is []Identity
+	var current []Identity
 	for _, uri := range certificate.URIs {
 		if uri.Scheme != "shearpin" {
 			continue
@@ -47,9 +47,9 @@ func (id Identity) check(certificate *x509.Certificate) error {
 		if Identity(uri.String()) == id {
 			return nil
 		}
-		is = append(is, Identity(uri.String()))
+		current = append(current, Identity(uri.String()))
 	}
-	return &IdentityError{Wanted: id, Is: is}
+	return &IdentityError{Wanted: id, Is: current}
 }
 
 var (

@@ -53,7 +53,7 @@ func Listen(ctx context.Context, addr string, peers func() (*tls.Config, error))
 		if err != nil {
 			return nil, err
 		}
-		if !local(resolved) {
+		if !isLocal(resolved) {
 			return nil, &PlainError{Addr: addr}
 		}
 		addr = resolved.String()
@@ -70,7 +70,7 @@ func Secure(listener net.Listener, peers func() (*tls.Config, error)) (net.Liste
 	switch {
 	case peers != nil:
 		return tls.NewListener(listener, serverTLS(peers)), nil
-	case !local(listener.Addr()):
+	case !isLocal(listener.Addr()):
 		return nil, errors.Join(&PlainError{Addr: listener.Addr().String()}, listener.Close())
 	}
 	return listener, nil
@@ -96,8 +96,8 @@ func (e *PlainError) Error() string {
 	return fmt.Sprintf("%s can be reached from other machines: managers and agents need certificates there", e.Addr)
 }
 
-// local reports whether only this machine can connect to or from an address.
-func local(addr net.Addr) bool {
+// isLocal reports whether only this machine can connect to or from an address.
+func isLocal(addr net.Addr) bool {
 	switch addr := addr.(type) {
 	case *net.TCPAddr:
 		return addr.IP.IsLoopback()

@@ -28,24 +28,24 @@ type wire struct {
 
 	mu sync.Mutex
 	// conns are the manager's ends. broken is the error of a dial, nil if it works.
-	conns  []*cable
+	conns  []*breakableConn
 	broken error
 }
 
-// cable is a connection that can fall silent: the writes of both ends are lost.
-type cable struct {
+// breakableConn is a connection that can fall silent: the writes of both ends are lost.
+type breakableConn struct {
 	net.Conn
 	cut atomic.Bool
 }
 
-func (c *cable) Write(p []byte) (int, error) {
+func (c *breakableConn) Write(p []byte) (int, error) {
 	if c.cut.Load() {
 		return len(p), nil
 	}
 	return c.Conn.Write(p)
 }
 
-func (c *cable) Read(p []byte) (int, error) {
+func (c *breakableConn) Read(p []byte) (int, error) {
 	for {
 		n, err := c.Conn.Read(p)
 		if err != nil || !c.cut.Load() {
@@ -84,7 +84,7 @@ func (w *wire) dial(ctx context.Context) (net.Conn, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	w.conns = append(w.conns, &cable{Conn: near})
+	w.conns = append(w.conns, &breakableConn{Conn: near})
 	return w.conns[len(w.conns)-1], nil
 }
 

@@ -204,8 +204,8 @@ type Welcome struct {
 // that the agent's events are already on the EventStream.
 func InstanceID(instance string) string { return "shearpin-agent-instance/" + instance }
 
-// Beat is the heartbeat that renews a session: it ends LeaseMS after the last beat has arrived, or at UntilMS on the agent's clock if that is earlier and not 0.
-// So a delayed beat can't extend a session that has already ended for the manager.
+// Beat is the heartbeat that renews a session: it ends LeaseMS after the last heartbeat has arrived, or at UntilMS on the agent's clock if that is earlier and not 0.
+// So a delayed heartbeat can't extend a session that has already ended for the manager.
 type Beat struct {
 	LeaseMS int64 `json:"lease_ms"`
 	UntilMS int64 `json:"until_ms,omitempty"`

@@ -12,7 +12,7 @@ import (
 // Set limits the connections of a server that has not been started. It uses the server's ConnState, and logs to its ErrorLog at most once a minute.
 func Set(server *http.Server, most int) {
 	l := &limit{server: server, maxConns: most, conns: map[net.Conn]connState{}}
-	server.ConnState = l.changed
+	server.ConnState = l.handleStateChange
 }
 
 type limit struct {
@@ -34,14 +34,14 @@ type connState struct {
 }
 
 // before reports whether a connection is closed before another: first those that have never sent a request, then the one that has been idle longest.
-func (p connState) before(other connState) bool {
-	if p.state != other.state {
-		return p.state == http.StateNew
+func (s connState) before(other connState) bool {
+	if s.state != other.state {
+		return s.state == http.StateNew
 	}
-	return p.since < other.since
+	return s.since < other.since
 }
 
-func (l *limit) changed(conn net.Conn, state http.ConnState) {
+func (l *limit) handleStateChange(conn net.Conn, state http.ConnState) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, known := l.conns[conn]
@@ -60,8 +60,8 @@ func (l *limit) changed(conn net.Conn, state http.ConnState) {
 // makeRoom closes an idle connection, or the latest one if all others are busy.
 func (l *limit) makeRoom(latest net.Conn) {
 	closed, which := latest, "new ones, because all others are busy"
-	for conn, is := range l.conns {
-		if conn != latest && is.state != http.StateActive && (closed == latest || is.before(l.conns[closed])) {
+	for conn, state := range l.conns {
+		if conn != latest && state.state != http.StateActive && (closed == latest || state.before(l.conns[closed])) {
 			closed, which = conn, "those without a request, the oldest first"
 		}
 	}

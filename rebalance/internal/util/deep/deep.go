@@ -15,7 +15,7 @@ func Copy[T any](v T) T {
 
 // detach replaces everything that v refers to with copies. v must be settable.
 func detach(v reflect.Value) {
-	if !refers(v.Type()) || v.IsZero() {
+	if !hasReferences(v.Type()) || v.IsZero() {
 		return
 	}
 	switch v.Kind() {
@@ -48,26 +48,26 @@ func copyOf(v reflect.Value) reflect.Value {
 	return copied
 }
 
-// opaqueTypes caches the results of [opaque], because every event is copied.
+// opaqueTypes caches the results of [isOpaque], because every event is copied.
 var opaqueTypes sync.Map
 
-// refers reports whether values of a type may refer to memory that has to be copied.
-func refers(t reflect.Type) bool {
+// hasReferences reports whether values of a type may refer to memory that has to be copied.
+func hasReferences(t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Slice, reflect.Map:
 		return true
 	case reflect.Interface:
 		return t != reflect.TypeFor[error]()
 	case reflect.Pointer:
-		return !opaque(t.Elem())
+		return !isOpaque(t.Elem())
 	case reflect.Struct:
-		return !opaque(t)
+		return !isOpaque(t)
 	}
 	return false
 }
 
-// opaque reports whether t is a struct with unexported fields.
-func opaque(t reflect.Type) bool {
+// isOpaque reports whether t is a struct with unexported fields.
+func isOpaque(t reflect.Type) bool {
 	if t.Kind() != reflect.Struct {
 		return false
 	}

@@ -57,7 +57,7 @@ type Report struct {
 	// unknown, as it is before 0.8.
 	HasUsers   bool `json:"has_users,omitempty"`
 	LacksUsers bool `json:"lacks_users,omitempty"`
-	// Lookups says what is wrong with the agent's name lookups, and Unwritable why it can't record its manager's term. The agent adds both.
+	// Lookups describes any problem with the agent's name lookups, and Unwritable why it can't record its manager's term. The agent adds both.
 	Lookups    string `json:"lookups,omitempty"`
 	Unwritable string `json:"unwritable,omitempty"`
 }
@@ -92,17 +92,17 @@ func (m *Meter) measure(f func()) {
 }
 
 // Disk measures the file system that has a directory of the engine, or will have it once the engine creates it.
-func (m *Meter) Disk(dir string) (is Space) {
+func (m *Meter) Disk(dir string) (space Space) {
 	m.measure(func() {
 		if !filepath.IsAbs(dir) {
 			dir = filepath.Join(m.folder, dir)
 		}
 		var err error
-		for is, err = fileSystem(dir); errors.Is(err, fs.ErrNotExist) && dir != filepath.Dir(dir); is, err = fileSystem(dir) {
+		for space, err = fileSystem(dir); errors.Is(err, fs.ErrNotExist) && dir != filepath.Dir(dir); space, err = fileSystem(dir) {
 			dir = filepath.Dir(dir)
 		}
 	})
-	return is
+	return space
 }
 
 // Report measures the machine.
@@ -125,12 +125,12 @@ func (m *Meter) Report() Report {
 }
 
 // Stopping reports whether the engine is shutting down, or has done so.
-func (m *Meter) Stopping() (is bool) {
+func (m *Meter) Stopping() (ok bool) {
 	m.measure(func() {
 		_, err := os.Stat(filepath.Join(m.folder, StoppingFile))
-		is = err == nil
+		ok = err == nil
 	})
-	return is
+	return ok
 }
 
 // HasExited reports whether the engine's process is proved to have ended. A refused connection is no

@@ -28,12 +28,12 @@ const unlimited = 1 << 60
 
 // memory returns the memory of a Linux machine, narrowed by the limits of a process's cgroup and of all above it. The page cache counts as
 // free. cgroups is the process's /proc/self/cgroup. Files that can't be read, such as /proc/meminfo under ProcSubset=pid, are left out.
-func memory(root fs.FS, cgroups string) (is Space) {
+func memory(root fs.FS, cgroups string) (space Space) {
 	narrow := func(size, free uint64) {
-		if is.Size > 0 {
-			size, free = min(size, is.Size), min(free, is.Free)
+		if space.Size > 0 {
+			size, free = min(size, space.Size), min(free, space.Free)
 		}
-		is = Space{Size: size, Free: free}
+		space = Space{Size: size, Free: free}
 	}
 	machine := numbers(root, "proc/meminfo")
 	if available, known := machine["MemAvailable:"]; known {
@@ -51,7 +51,7 @@ func memory(root fs.FS, cgroups string) (is Space) {
 			narrow(limit, limit-min(limit, used))
 		}
 	}
-	return is
+	return space
 }
 
 // group returns the absolute path of a process's cgroup in the hierarchy.

@@ -1,4 +1,4 @@
-// Package resolve connects to hosts by name, even if the name server is slow or dead. A lookup has its own timeout, and goes on when the
+// Package resolve connects to hosts by name, even if the name server is slow or dead. A lookup has its own timeout, and continues when the
 // connection that needed it has timed out. Meanwhile, the last known addresses are used.
 package resolve
 
@@ -136,7 +136,7 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	case <-ctx.Done():
 	}
 	if h = d.host(name); h.ips == nil {
-		return nil, &net.OpError{Op: "dial", Net: network, Err: cmp.Or(h.unresolved(), h.err, ErrUnresolved)}
+		return nil, &net.OpError{Op: "dial", Net: network, Err: cmp.Or(h.lookupError(), h.err, ErrUnresolved)}
 	}
 	return d.dialAny(ctx, h.ips, port)
 }
@@ -180,9 +180,9 @@ func (d *Dialer) ForGRPC(endpoint string) func(context.Context, string) (net.Con
 }
 
 // Unresolved returns an [ErrUnresolved] if the name in addr is still waiting for a definite answer from a name server, and otherwise nil.
-func (d *Dialer) Unresolved(addr string) error { return d.host(d.nameIn(addr)).unresolved() }
+func (d *Dialer) Unresolved(addr string) error { return d.host(d.nameIn(addr)).lookupError() }
 
-func (h host) unresolved() error {
+func (h host) lookupError() error {
 	if dns, ok := errors.AsType[*net.DNSError](h.err); h.name == "" || h.ips != nil || ok && dns.IsNotFound {
 		return nil
 	} else if h.err != nil {

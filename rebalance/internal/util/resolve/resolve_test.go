@@ -14,8 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// site is a name server and a network. An address says what happens to connections to it.
-type site struct {
+// fakeNetwork is a name server and a network. An address says what happens to connections to it.
+type fakeNetwork struct {
 	*Dialer
 	t       *testing.T
 	answers chan answer
@@ -29,16 +29,16 @@ type answer struct {
 
 type conn struct {
 	net.Conn
-	site *site
-	addr string
+	network *fakeNetwork
+	addr    string
 }
 
-func (c conn) Close() error { c.site.closed = append(c.site.closed, c.addr); return nil }
+func (c conn) Close() error { c.network.closed = append(c.network.closed, c.addr); return nil }
 
-func onSite(t *testing.T, test func(*site)) {
+func withFakeNetwork(t *testing.T, test func(*fakeNetwork)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, answers: make(chan answer, 1)}
-		s.Dialer = New(func(ctx context.Context, _, addr string) (net.Conn, error) {
+		n := &fakeNetwork{t: t, answers: make(chan answer, 1)}
+		n.Dialer = New(func(ctx context.Context, _, addr string) (net.Conn, error) {
 			switch addr {
 			case "refused:1":
 				return nil, syscall.ECONNREFUSED
@@ -48,30 +48,30 @@ func onSite(t *testing.T, test func(*site)) {
 			case "late:1":
 				<-time.After(2 * headStart)
 			}
-			return conn{site: s, addr: addr}, nil
+			return conn{network: n, addr: addr}, nil
 		}, func(ctx context.Context, _ string) ([]string, error) {
 			select {
-			case a := <-s.answers:
+			case a := <-n.answers:
 				return strings.Fields(a.ips), a.err
 			case <-ctx.Done():
 				return nil, ctx.Err()
 			}
 		})
-		test(s)
+		test(n)
 		<-time.After(2 * lookupTimeout) // the bubble requires that all lookups have ended by then
 	})
 }
 
-func (s *site) answer(ips string, err error) {
-	s.answers <- answer{ips, err}
+func (n *fakeNetwork) answer(ips string, err error) {
+	n.answers <- answer{ips, err}
 	synctest.Wait()
 }
 
 // reach returns the address that was reached, or the error.
-func (s *site) reach() string {
-	ctx, cancel := context.WithTimeout(s.t.Context(), 3*time.Second)
+func (n *fakeNetwork) reach() string {
+	ctx, cancel := context.WithTimeout(n.t.Context(), 3*time.Second)
 	defer cancel()
-	c, err := s.Dial(ctx, "tcp", "host:1")
+	c, err := n.Dial(ctx, "tcp", "host:1")
 	if err != nil {
 		return err.Error()
 	}
@@ -79,38 +79,38 @@ func (s *site) reach() string {
 }
 
 func TestALookupOutlastsItsConnection(t *testing.T) {
-	onSite(t, func(s *site) {
-		assert.Equal(s.t, "dial tcp: no answer from the name server for host yet", s.reach())
-		require.ErrorIs(s.t, s.Unresolved("host:2"), ErrUnresolved)
-		s.answer("old", nil)
-		require.NoError(s.t, s.Unresolved("host:2"))
-		assert.Equal(s.t, "take 3s: a name server is slow or dead", s.Check(s.t.Context(), "host:2"))
-		assert.Equal(s.t, "old:1", s.reach())
+	withFakeNetwork(t, func(n *fakeNetwork) {
+		assert.Equal(n.t, "dial tcp: no answer from the name server for host yet", n.reach())
+		require.ErrorIs(n.t, n.Unresolved("host:2"), ErrUnresolved)
+		n.answer("old", nil)
+		require.NoError(n.t, n.Unresolved("host:2"))
+		assert.Equal(n.t, "take 3s: a name server is slow or dead", n.Check(n.t.Context(), "host:2"))
+		assert.Equal(n.t, "old:1", n.reach())
 
-		s.answer("", io.EOF)
-		assert.Equal(s.t, "fail, so the last known address is used: EOF", s.Check(s.t.Context(), "host:2"))
-		s.answer("", io.EOF)
-		assert.Equal(s.t, "old:1", s.reach())
+		n.answer("", io.EOF)
+		assert.Equal(n.t, "fail, so the last known address is used: EOF", n.Check(n.t.Context(), "host:2"))
+		n.answer("", io.EOF)
+		assert.Equal(n.t, "old:1", n.reach())
 
-		s.answer("new", nil)
-		assert.Equal(s.t, "new:1", s.reach())
-		assert.Empty(s.t, s.Check(s.t.Context(), "host:2"))
+		n.answer("new", nil)
+		assert.Equal(n.t, "new:1", n.reach())
+		assert.Empty(n.t, n.Check(n.t.Context(), "host:2"))
 	})
 }
 
 func TestAnUnknownNameIsNotTheNameServersFault(t *testing.T) {
-	onSite(t, func(s *site) {
-		s.answer("", &net.DNSError{Name: "host", Err: "no such host", IsNotFound: true})
-		assert.Equal(s.t, "dial tcp: lookup host: no such host", s.reach())
-		assert.NoError(s.t, s.Unresolved("host:1"))
+	withFakeNetwork(t, func(n *fakeNetwork) {
+		n.answer("", &net.DNSError{Name: "host", Err: "no such host", IsNotFound: true})
+		assert.Equal(n.t, "dial tcp: lookup host: no such host", n.reach())
+		assert.NoError(n.t, n.Unresolved("host:1"))
 	})
 }
 
 func TestAwaitWaitsForTheFirstLookup(t *testing.T) {
-	onSite(t, func(s *site) {
-		time.AfterFunc(10*time.Second, func() { s.answers <- answer{ips: "a"} })
-		s.Await(s.t.Context(), "https://host:2379")
-		assert.Equal(s.t, "a:1", s.reach())
+	withFakeNetwork(t, func(n *fakeNetwork) {
+		time.AfterFunc(10*time.Second, func() { n.answers <- answer{ips: "a"} })
+		n.Await(n.t.Context(), "https://host:2379")
+		assert.Equal(n.t, "a:1", n.reach())
 	})
 }
 
@@ -119,10 +119,10 @@ func TestAllAddressesAreTried(t *testing.T) {
 		"a b": "a:1", "refused b": "b:1", "silent refused silent d": "d:1", "late silent": "late:1", "late b": "late:1, closed b:1",
 		"refused silent": syscall.ECONNREFUSED.Error(),
 	} {
-		onSite(t, func(s *site) {
-			s.answer(ips, nil)
-			reached := s.reach()
-			assert.Equal(s.t, want, strings.Join(append([]string{reached}, s.closed...), ", closed "), ips)
+		withFakeNetwork(t, func(n *fakeNetwork) {
+			n.answer(ips, nil)
+			reached := n.reach()
+			assert.Equal(n.t, want, strings.Join(append([]string{reached}, n.closed...), ", closed "), ips)
 		})
 	}
 }

@@ -87,7 +87,7 @@ const watchInterval = 2 * time.Second
 
 // create backs up a bucket. It fails with errDeleted if the bucket is in s, but is gone by now. s is nil if the manager has not answered.
 func (j *Job) create(ctx context.Context, s *settings, name, folder string, when backup.Schedule) (made backup.Created, err error) {
-	when.Emptied = j.emptied
+	when.Emptied = j.emptiedVBuckets
 	if s == nil || !s.hasName(name) {
 		return backup.Create(ctx, j.access(name), folder, when, j.Progress)
 	}
@@ -129,8 +129,8 @@ func (j *Job) status(ctx context.Context) (client.Status, error) {
 	return j.Manager.Status(ctx)
 }
 
-// emptied implements [backup.Schedule].Emptied.
-func (j *Job) emptied(ctx context.Context, uuid string) (vbs []uint16, known bool) {
+// emptiedVBuckets implements [backup.Schedule].Emptied.
+func (j *Job) emptiedVBuckets(ctx context.Context, uuid string) (vbs []uint16, known bool) {
 	status, _ := j.status(ctx) // without an answer, no bucket is known
 	for _, b := range status.Buckets {
 		if b.UUID != uuid || b.Hold != "" { // an outdated store may not know of a loss
@@ -240,5 +240,5 @@ func (j *Job) bucketsOnNodes(ctx context.Context) (names []string, err error) {
 	defer cancel()
 	names, err = backup.Buckets(ctx, j.Access)
 	all, _ := loadSettings(j.Folder) // the backup fails anyway
-	return slices.Sorted(slices.Values(lists.Union(names))), errors.Join(err, lacking(all, names, "none of the reachable nodes has"))
+	return slices.Sorted(slices.Values(lists.Union(names))), errors.Join(err, missingBuckets(all, names, "none of the reachable nodes has"))
 }

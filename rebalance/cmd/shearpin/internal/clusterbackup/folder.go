@@ -88,7 +88,7 @@ func loadSettings(folder string) (all []*settings, err error) {
 	return all, err
 }
 
-// BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other folders. The error says what is wrong with the
+// BucketFolders returns the folders of the buckets in a backup of a cluster, and nothing for other folders. The error describes any problem with the
 // saved settings or stores, or which buckets lack a folder. A bucket that was deleted during its first backup only gets a warning.
 func BucketFolders(ctx context.Context, folder string, warn func(string)) (folders []string, err error) {
 	names, err := subdirectories(filepath.Join(folder, bucketsDir))
@@ -109,7 +109,7 @@ func BucketFolders(ctx context.Context, folder string, warn func(string)) (folde
 	for _, s := range all {
 		err = errors.Join(err, checkStore(ctx, filepath.Join(folder, clustersDir, s.Cluster.UUID, storeName)))
 	}
-	return folders, errors.Join(err, lacking(all, names, folder+" has no backup of"))
+	return folders, errors.Join(err, missingBuckets(all, names, folder+" has no backup of"))
 }
 
 func onlyUnfinished(ctx context.Context, folder string) bool {
@@ -128,8 +128,8 @@ func checkStore(ctx context.Context, path string) error {
 	return nil
 }
 
-// lacking returns an error for each bucket of the newest settings that is not among names.
-func lacking(all []*settings, names []string, complaint string) (err error) {
+// missingBuckets returns an error for each bucket of the newest settings that is not among names.
+func missingBuckets(all []*settings, names []string, complaint string) (err error) {
 	for _, s := range all[max(0, len(all)-1):] {
 		for _, b := range s.Buckets {
 			if !slices.Contains(names, b.Name) {

@@ -52,7 +52,7 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	if status.Restoring.From == mark.From {
 		mark = status.Restoring
 	}
-	buckets = slices.DeleteFunc(buckets, func(b planned) bool {
+	buckets = slices.DeleteFunc(buckets, func(b plannedBucket) bool {
 		restored := len(mark.Buckets) > 0 && !slices.Contains(mark.Buckets, b.Name) && slices.Contains(filled, b.Name)
 		if restored {
 			j.Warn(fmt.Sprintf("%q is skipped, because an earlier attempt has restored it", b.Name))
@@ -66,7 +66,7 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 		return done, err
 	}
 	if done.DryRun = dryRun; !dryRun {
-		if err := j.mark(ctx, mark); err != nil {
+		if err := j.markUnfinished(ctx, mark); err != nil {
 			return done, err
 		}
 	}
@@ -96,11 +96,11 @@ func (j *Job) Restore(ctx context.Context, from string, dryRun bool) (done Resul
 	if mark.Buckets = left; len(left) == 0 {
 		return done, errors.Join(err, j.Manager.SetRestoring(ctx, cluster.Restoring{}))
 	}
-	return done, errors.Join(err, j.mark(ctx, mark))
+	return done, errors.Join(err, j.markUnfinished(ctx, mark))
 }
 
-// mark records with the manager that the restore is unfinished, and where its folder is.
-func (j *Job) mark(ctx context.Context, mark cluster.Restoring) (err error) {
+// markUnfinished records with the manager that the restore is unfinished, and where its folder is.
+func (j *Job) markUnfinished(ctx context.Context, mark cluster.Restoring) (err error) {
 	if mark.Folder, err = filepath.Abs(j.Folder); err != nil {
 		return err
 	}
@@ -112,12 +112,12 @@ func (j *Job) mark(ctx context.Context, mark cluster.Restoring) (err error) {
 	return err
 }
 
-func (j *Job) source(b planned) backup.Source {
+func (j *Job) source(b plannedBucket) backup.Source {
 	return backup.Source{Folder: filepath.Join(j.Folder, bucketsDir, b.Name), Backup: b.number, Warn: j.Warn}
 }
 
 // checkRoom measures the backups, and fails if a quota is too low. It creates such a bucket, so that its quota can be raised.
-func (j *Job) checkRoom(ctx context.Context, buckets []planned, status cluster.Status, dryRun bool) (err error) {
+func (j *Job) checkRoom(ctx context.Context, buckets []plannedBucket, status cluster.Status, dryRun bool) (err error) {
 	for i := range buckets {
 		b := &buckets[i]
 		if b.missing == nil {
@@ -149,7 +149,7 @@ func (j *Job) checkRoom(ctx context.Context, buckets []planned, status cluster.S
 	return err
 }
 
-func (j *Job) restoreBucket(ctx context.Context, b planned, dryRun bool) (done backup.Restored, err error) {
+func (j *Job) restoreBucket(ctx context.Context, b plannedBucket, dryRun bool) (done backup.Restored, err error) {
 	if !dryRun {
 		err = j.createBucket(ctx, b)
 	}
@@ -185,8 +185,8 @@ func choose(all []*settings, from, folder string) (*settings, error) {
 	return nil, errors.New(text)
 }
 
-// planned is a bucket to restore, and the number of its backup. missing is set if there is none, or if it is damaged.
-type planned struct {
+// plannedBucket is a bucket to restore, and the number of its backup. missing is set if there is none, or if it is damaged.
+type plannedBucket struct {
 	bucket
 
 	number   int
@@ -200,7 +200,7 @@ type planned struct {
 }
 
 // config has the settings that the bucket will have, including the defaults for a bucket whose settings were not saved.
-func (b *planned) config() cluster.BucketConfig {
+func (b *plannedBucket) config() cluster.BucketConfig {
 	config := cluster.BucketConfig{Name: b.Name, VBuckets: b.VBuckets, QuotaBytes: b.QuotaBytes}
 	if b.existing != nil && !b.replaces {
 		config.VBuckets, config.QuotaBytes = b.existing.VBuckets, max(b.QuotaBytes, b.existing.QuotaBytes)
@@ -209,20 +209,20 @@ func (b *planned) config() cluster.BucketConfig {
 	return config
 }
 
-func (b *planned) vbuckets() int { return max(b.config().VBuckets, 1) }
+func (b *plannedBucket) vbuckets() int { return max(b.config().VBuckets, 1) }
 
-func (b *planned) quota() int64 { return b.config().QuotaBytes }
+func (b *plannedBucket) quota() int64 { return b.config().QuotaBytes }
 
 // plan finds the backup of each bucket. That includes buckets that are missing from the saved settings, because they were backed up later without a
 // manager.
-func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []planned, err error) {
+func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets []plannedBucket, err error) {
 	for _, b := range s.Buckets {
-		buckets = append(buckets, planned{bucket: b})
+		buckets = append(buckets, plannedBucket{bucket: b})
 	}
 	names, err := subdirectories(filepath.Join(j.Folder, bucketsDir))
 	for _, name := range names {
-		if !slices.ContainsFunc(buckets, func(b planned) bool { return b.Name == name }) {
-			buckets = append(buckets, planned{bucket: bucket{Bucket: client.Bucket{Name: name}}})
+		if !slices.ContainsFunc(buckets, func(b plannedBucket) bool { return b.Name == name }) {
+			buckets = append(buckets, plannedBucket{bucket: bucket{Bucket: client.Bucket{Name: name}}})
 		}
 	}
 	ours := func(b backup.Summary) bool {
@@ -247,7 +247,7 @@ func (j *Job) plan(ctx context.Context, s *settings, all []*settings) (buckets [
 			j.Warn(fmt.Sprintf("%q gets the default settings, because it was created after the settings were last saved", b.Name))
 		}
 	}
-	return slices.DeleteFunc(buckets, func(b planned) bool { return b.UUID == "" && b.missing != nil }), err
+	return slices.DeleteFunc(buckets, func(b plannedBucket) bool { return b.UUID == "" && b.missing != nil }), err
 }
 
 // withDocuments lists the buckets that have documents. It asks the nodes, because the counts in the status may be old.
@@ -273,7 +273,7 @@ func active(status cluster.Status) []cluster.Member {
 
 // adapt fits a bucket's saved settings to the cluster. An existing empty bucket of that name, such as the one from init, is edited to match if
 // possible, and replaced otherwise. Its directory is kept, and so is a higher quota, which the operator may have raised for this restore.
-func (j *Job) adapt(b *planned, status cluster.Status, filled []string) {
+func (j *Job) adapt(b *plannedBucket, status cluster.Status, filled []string) {
 	replicas, nodes := 1, len(active(status))
 	if b.Replicas != nil {
 		replicas = *b.Replicas
@@ -309,7 +309,7 @@ func (j *Job) adapt(b *planned, status cluster.Status, filled []string) {
 }
 
 // createBucket gives the cluster a bucket with the planned settings.
-func (j *Job) createBucket(ctx context.Context, b planned) (err error) {
+func (j *Job) createBucket(ctx context.Context, b plannedBucket) (err error) {
 	if b.replaces {
 		_, err = j.Manager.DeleteBucket(ctx, b.Name, client.Erase{Confirm: true})
 	}

@@ -37,7 +37,7 @@ func TestARestoreKeepsTheStorageBackEnd(t *testing.T) {
 
 		var warnings []string
 		job := Job{Warn: func(text string) { warnings = append(warnings, text) }}
-		b := planned{bucket: saved.Buckets[0]}
+		b := plannedBucket{bucket: saved.Buckets[0]}
 		job.adapt(&b, cluster.Status{Members: []cluster.Member{{Membership: cluster.Active}}, Buckets: c.existing}, c.filled)
 		assert.Equal(t, c.saved, b.Backend, name)
 		assert.Equal(t, c.replaces, b.replaces, name)

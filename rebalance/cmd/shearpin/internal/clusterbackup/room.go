@@ -21,7 +21,7 @@ const (
 )
 
 // copiesOn returns how many copies of a bucket each node will have.
-func (b *planned) copiesOn(status cluster.Status) map[string]int {
+func (b *plannedBucket) copiesOn(status cluster.Status) map[string]int {
 	copies := map[string]int{}
 	if b.existing != nil && !b.replaces {
 		for node, has := range b.existing.Map.Nodes {
@@ -40,7 +40,7 @@ func (b *planned) copiesOn(status cluster.Status) map[string]int {
 }
 
 // neededQuota returns a quota that leaves room to spare if the planned one is too low for some node, and 0 otherwise.
-func (b *planned) neededQuota(status cluster.Status) (needed int64) {
+func (b *plannedBucket) neededQuota(status cluster.Status) (needed int64) {
 	if b.Eviction == cluster.AutoDelete { // a cache makes room, and the restore reports that
 		return 0
 	}
@@ -61,12 +61,12 @@ func (b *planned) neededQuota(status cluster.Status) (needed int64) {
 }
 
 // partOf returns the part of a bucket's bytes that some of its vbuckets have.
-func (b *planned) partOf(bytes int64, vbuckets int) int64 {
+func (b *plannedBucket) partOf(bytes int64, vbuckets int) int64 {
 	return int64(float64(bytes) * float64(vbuckets) / float64(b.vbuckets()))
 }
 
 // diskWarnings names the nodes with less free space than their documents take. That is no reason to refuse, because engines compress them.
-func diskWarnings(buckets []planned, status cluster.Status) (warnings []string) {
+func diskWarnings(buckets []plannedBucket, status cluster.Status) (warnings []string) {
 	needs := map[string]int64{}
 	for _, b := range buckets {
 		for node, copies := range b.copiesOn(status) {

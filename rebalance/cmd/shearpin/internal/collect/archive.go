@@ -94,21 +94,21 @@ type buffer struct {
 
 // begin starts to write a part.
 func begin(ctx context.Context, part Part) *buffer {
-	p := &buffer{done: make(chan error, 1)}
-	p.ctx, p.cancel = context.WithTimeoutCause(ctx, partTimeout, fmt.Errorf("it took more than %v", partTimeout))
-	go func() { p.done <- part.Write(p.ctx, p) }()
-	return p
+	b := &buffer{done: make(chan error, 1)}
+	b.ctx, b.cancel = context.WithTimeoutCause(ctx, partTimeout, fmt.Errorf("it took more than %v", partTimeout))
+	go func() { b.done <- part.Write(b.ctx, b) }()
+	return b
 }
 
 // Write implements [io.Writer].
-func (p *buffer) Write(text []byte) (int, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.taken {
+func (b *buffer) Write(text []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.taken {
 		return 0, context.Canceled
 	}
-	n := min(len(text), partSize-len(p.text))
-	p.text = append(p.text, text[:n]...)
+	n := min(len(text), partSize-len(b.text))
+	b.text = append(b.text, text[:n]...)
 	if n < len(text) {
 		return n, errLarge()
 	}
@@ -116,24 +116,24 @@ func (p *buffer) Write(text []byte) (int, error) {
 }
 
 // end waits until the part is complete or times out.
-func (p *buffer) end() (text []byte, err error) {
-	defer p.cancel()
+func (b *buffer) end() (text []byte, err error) {
+	defer b.cancel()
 	select {
-	case err = <-p.done:
-	case <-p.ctx.Done():
+	case err = <-b.done:
+	case <-b.ctx.Done():
 		select {
-		case err = <-p.done: // the writer's error may say what it was waiting for
+		case err = <-b.done: // the writer's error may say what it was waiting for
 		case <-time.After(time.Second):
-			err = context.Cause(p.ctx)
+			err = context.Cause(b.ctx)
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.taken = true
-	if len(p.text) == partSize {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.taken = true
+	if len(b.text) == partSize {
 		err = errLarge()
 	}
-	return slices.Clip(p.text), err
+	return slices.Clip(b.text), err
 }
 
 func errLarge() error { return fmt.Errorf("cut off after %d MiB", partSize>>20) }

@@ -58,42 +58,42 @@ func isWord(name string) bool {
 		!strings.ContainsFunc(name, func(r rune) bool { return !inside(r) })
 }
 
-// access checks the tokens and TLS settings of the TCP listener.
-func (k *checker) access() {
-	c := k.c.Control
+// checkAccess checks the tokens and TLS settings of the TCP listener.
+func (ck *checker) checkAccess() {
+	c := ck.c.Control
 	names := map[string]int{}
 	for i, t := range c.Tokens {
 		field := fmt.Sprintf("control.tokens[%d]", i)
-		k.unique(names, "control.tokens", i, "name", "name", t.Name)
+		ck.checkUnique(names, "control.tokens", i, "name", "name", t.Name)
 		switch {
 		case t.Name == adminName && c.TokenFile != "":
-			k.errorf(field+".name", "%q is the name of the token in control.token_file", t.Name)
+			ck.errorf(field+".name", "%q is the name of the token in control.token_file", t.Name)
 		case t.Name != "" && !isWord(t.Name):
-			k.errorf(field+".name", "%q must be one word of at most 64 letters, digits and . _ @ -", t.Name)
+			ck.errorf(field+".name", "%q must be one word of at most 64 letters, digits and . _ @ -", t.Name)
 		}
-		if _, given := k.c.at[field+".role"]; !given {
-			k.errorf(field+".role", "is missing: %s or %s", Read, Admin)
+		if _, given := ck.c.at[field+".role"]; !given {
+			ck.errorf(field+".role", "is missing: %s or %s", Read, Admin)
 		}
 		if t.File == "" {
-			k.errorf(field+".file", "is missing")
+			ck.errorf(field+".file", "is missing")
 		}
 	}
 	if t := c.TLS; t != nil && (t.Certificate == "" || t.Key == "") {
-		k.errorf("control.tls", "needs both certificate and key")
+		ck.errorf("control.tls", "needs both certificate and key")
 	}
 	if c.Listen == "" {
 		for field, given := range map[string]bool{"control.token_file": c.TokenFile != "", "control.tokens": len(c.Tokens) > 0, "control.tls": c.TLS != nil} {
 			if given {
-				k.errorf(field, "needs listen")
+				ck.errorf(field, "needs listen")
 			}
 		}
 		return
 	}
 	if c.TokenFile == "" && len(c.Tokens) == 0 {
-		k.errorf("control.token_file", "is missing: without a token, anyone who can reach the address controls the manager")
+		ck.errorf("control.token_file", "is missing: without a token, anyone who can reach the address controls the manager")
 	}
 	if !c.Anywhere && c.TLS == nil && !loopback.Is(c.Listen) {
-		k.errorf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption", c.Listen)
+		ck.errorf("control.listen", "%q: other machines could reach it; set control.tls, or anywhere: true to do without encryption", c.Listen)
 	}
 }
 

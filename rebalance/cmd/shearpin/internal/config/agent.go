@@ -20,7 +20,7 @@ type Agent struct {
 	Path string `yaml:"-"`
 	// at has the position of each field.
 	at map[string]*token.Position `yaml:"-"`
-	// invalid means that the file itself has mistakes.
+	// invalid means that the file itself has errors.
 	invalid bool `yaml:"-"`
 
 	// Node is the name of the agent's node, and Engine the address of its KV service.
@@ -65,66 +65,66 @@ func parseAgent(path string, data []byte) (*Agent, Errors) {
 	if !d.read(data, a) {
 		return nil, d.errors
 	}
-	values := &checker{c: a.shared()}
+	values := &checker{c: a.commonConfig()}
 	a.check(values)
 	a.invalid = len(d.errors)+len(values.errors) > 0
 	return a, append(d.errors, values.errors.without(d.errors)...)
 }
 
-// shared returns the settings that an agent's file has in common with a manager's.
-func (a *Agent) shared() *Config {
+// commonConfig returns the settings that an agent's file has in common with a manager's.
+func (a *Agent) commonConfig() *Config {
 	return &Config{
 		Path: a.Path, at: a.at, Credentials: a.Credentials, TLS: a.TLS, PeerTLS: a.PeerTLS, Mechanisms: a.Mechanisms,
 		AllowPlainAuth: a.AllowPlainAuth, Log: a.Log,
 	}
 }
 
-func (a *Agent) check(k *checker) {
-	k.credentials()
-	k.nodeConnections()
-	k.peers()
-	k.log()
-	k.require("node", a.Node, "the name of the agent's node, as in the manager's configuration")
-	k.accept("engine", AddrProblem(a.Engine))
-	k.require("state", a.State, "the file that records the current leader")
+func (a *Agent) check(ck *checker) {
+	ck.credentials()
+	ck.nodeConnections()
+	ck.checkPeers()
+	ck.log()
+	ck.require("node", a.Node, "the name of the agent's node, as in the manager's configuration")
+	ck.accept("engine", AddrProblem(a.Engine))
+	ck.require("state", a.State, "the file that records the current leader")
 	if _, ok := transport.Socket(a.Listen); ok {
-		k.accept("listen", AgentProblem(a.Listen))
-	} else if k.address("listen", a.Listen); a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {
-		k.errorf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
+		ck.accept("listen", AgentProblem(a.Listen))
+	} else if ck.checkAddress("listen", a.Listen); a.PeerTLS == nil && a.Listen != "" && !loopback.Is(a.Listen) {
+		ck.errorf("listen", "%q can be reached from other machines, which needs peer_tls", a.Listen)
 	}
-	a.Monitoring.check(k)
+	a.Monitoring.check(ck)
 	if a.Daemon != nil {
-		a.checkDaemon(k)
+		a.checkDaemon(ck)
 	}
 }
 
 // Resolve is [Config.Resolve] for an agent's file.
-func (a *Agent) Resolve(path string) string { return a.shared().Resolve(path) }
+func (a *Agent) Resolve(path string) string { return a.commonConfig().Resolve(path) }
 
 // CheckFiles is [Config.CheckFiles] for an agent's file: it reads the password and the certificates, and checks that the state file can be written.
 func (a *Agent) CheckFiles() (warnings Errors, err error) {
-	k := &checker{c: a.shared()}
-	k.password()
-	k.encryption()
+	ck := &checker{c: a.commonConfig()}
+	ck.password()
+	ck.checkEncryption()
 	if a.Unprotected() {
-		k.warnf("listen", "every user of this machine can command the agent: use unix:/PATH, which only its owner can open, or peer_tls")
+		ck.warnf("listen", "every user of this machine can command the agent: use unix:/PATH, which only its owner can open, or peer_tls")
 	}
 	if a.Daemon != nil {
-		a.checkDaemonFiles(k)
+		a.checkDaemonFiles(ck)
 	}
-	a.checkMonitoringFiles(k)
+	a.checkMonitoringFiles(ck)
 	if path := a.Resolve(a.State); errors.Is(checkWritable(path), syscall.EROFS) { // the agent must start anyway, so that it can report the read-only disk
-		k.warnf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
+		ck.warnf("state", "%s is on a read-only file system: the agent will accept no changes from a new leader", path)
 	} else {
-		k.writable("state", a.State)
+		ck.checkWritable("state", a.State)
 	}
-	k.identity(transport.Agent(a.Node))
-	k.expiries(a.Expiries())
+	ck.checkIdentity(transport.Agent(a.Node))
+	ck.expiries(a.Expiries())
 	if path, ok := transport.Socket(a.Listen); ok {
-		k.socketFile("listen", path)
+		ck.socketFile("listen", path)
 	}
-	a.checkStart(k)
-	return k.result()
+	a.checkStart(ck)
+	return ck.result()
 }
 
 // Unprotected reports whether every user of this machine can command the agent.
@@ -135,7 +135,7 @@ func (a *Agent) Unprotected() bool {
 
 // Config turns the file into a rebalance.AgentConfig, as [Config.Cluster] does.
 func (a *Agent) Config(log *slog.Logger) (rebalance.AgentConfig, error) {
-	shared, err := a.shared().Cluster(log)
+	shared, err := a.commonConfig().Cluster(log)
 	if err != nil {
 		return rebalance.AgentConfig{}, err
 	}

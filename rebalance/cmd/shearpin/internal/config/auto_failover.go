@@ -48,8 +48,8 @@ func (a AutoFailover) Settings() cluster.AutoFailoverSettings {
 	}
 }
 
-func (k *checker) autoFailover() {
-	a := k.c.AutoFailover
+func (ck *checker) autoFailover() {
+	a := ck.c.AutoFailover
 	for _, one := range []struct {
 		key string
 		AutoFailover
@@ -61,14 +61,14 @@ func (k *checker) autoFailover() {
 		{"add_back_after", AutoFailover{AddBackAfter: a.AddBackAfter}},
 		{"disk_period", AutoFailover{DiskPeriod: a.DiskPeriod}},
 	} {
-		k.noError("auto_failover."+one.key, settings.CheckAutoFailover(one.Settings()))
+		ck.noError("auto_failover."+one.key, settings.CheckAutoFailover(one.Settings()))
 	}
 	if a.Mode == "" && a != (AutoFailover{}) {
-		k.errorf("auto_failover", "needs a mode: on, watch or off")
+		ck.errorf("auto_failover", "needs a mode: on, watch or off")
 	}
-	for _, node := range k.c.Nodes {
+	for _, node := range ck.c.Nodes {
 		if mode := a.Settings().Mode; node.Agent == "" && (mode == cluster.AutoFailoverOn || mode == cluster.AutoFailoverWatch) {
-			k.errorf("auto_failover.mode", "%v, and %s has none", settings.ErrNoWitness, node.Name)
+			ck.errorf("auto_failover.mode", "%v, and %s has none", settings.ErrNoWitness, node.Name)
 			return
 		}
 	}
@@ -84,10 +84,10 @@ func (c *Config) AutoFailoverWarnings() (warnings Errors) {
 		shape.Replicas[b.Name] = *cmp.Or(b.Replicas, new(DefaultReplicas))
 	}
 	for _, w := range settings.AutoFailoverWarnings(c.AutoFailover.Settings(), shape) {
-		warnings = append(warnings, c.mistake("auto_failover."+w.Key, w.Text))
+		warnings = append(warnings, c.validationError("auto_failover."+w.Key, w.Text))
 	}
 	if _, given := c.at["auto_failover.max_nodes"]; given && c.AutoFailover.MaxNodes == 0 {
-		warnings = append(warnings, c.mistake("auto_failover.max_nodes", "0 is read as 1; to fail no nodes over, set the mode to off or watch"))
+		warnings = append(warnings, c.validationError("auto_failover.max_nodes", "0 is read as 1; to fail no nodes over, set the mode to off or watch"))
 	}
 	return warnings
 }

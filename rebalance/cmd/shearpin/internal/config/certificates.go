@@ -65,12 +65,12 @@ func (c *Config) Expiries() (all []Expiry) {
 
 // Expiries is [Config.Expiries] for an agent's file.
 func (a *Agent) Expiries() []Expiry {
-	all := a.shared().Expiries()
+	all := a.commonConfig().Expiries()
 	if a.Daemon != nil {
-		all = append(all, a.shared().leafExpiry("daemon.certificate", a.Daemon.Certificate)...)
+		all = append(all, a.commonConfig().leafExpiry("daemon.certificate", a.Daemon.Certificate)...)
 	}
 	if t := a.Monitoring.TLS; t != nil {
-		all = append(all, a.shared().leafExpiry("monitoring.tls.certificate", t.Certificate)...)
+		all = append(all, a.commonConfig().leafExpiry("monitoring.tls.certificate", t.Certificate)...)
 	}
 	return all
 }
@@ -104,18 +104,18 @@ func (c *Config) certificates(name string) (all []*x509.Certificate) {
 	return all
 }
 
-func (k *checker) expiries(all []Expiry) {
+func (ck *checker) expiries(all []Expiry) {
 	for _, e := range all {
 		if warning := e.Warning(); warning != "" {
-			k.warnf(e.Key, "%s", warning)
+			ck.warnf(e.Key, "%s", warning)
 		}
 	}
 }
 
 // hostNames warns of a certificate for the control API that commands and browsers would refuse.
-func (k *checker) hostNames(name string) {
-	if chain := k.c.certificates(name); len(chain) > 0 && len(chain[0].DNSNames)+len(chain[0].IPAddresses) == 0 {
-		k.warnf("control.tls.certificate", "has no host name or address in its subjectAltName, so commands and browsers refuse it")
+func (ck *checker) hostNames(name string) {
+	if chain := ck.c.certificates(name); len(chain) > 0 && len(chain[0].DNSNames)+len(chain[0].IPAddresses) == 0 {
+		ck.warnf("control.tls.certificate", "has no host name or address in its subjectAltName, so commands and browsers refuse it")
 	}
 }
 

@@ -27,49 +27,49 @@ type checker struct {
 	listeners        []listener
 }
 
-// result returns all mistakes and warnings, in the order of the file.
-func (k *checker) result() (warnings Errors, err error) {
-	if len(k.errors) > 0 {
-		err = k.errors.sorted()
+// result returns all errors and warnings, in the order of the file.
+func (ck *checker) result() (warnings Errors, err error) {
+	if len(ck.errors) > 0 {
+		err = ck.errors.sortByPosition()
 	}
-	return k.warnings.sorted(), err
+	return ck.warnings.sortByPosition(), err
 }
 
 // errorf records a validation error for a field.
-func (k *checker) errorf(field, format string, args ...any) {
-	k.errors = append(k.errors, k.c.mistake(field, fmt.Sprintf(format, args...)))
+func (ck *checker) errorf(field, format string, args ...any) {
+	ck.errors = append(ck.errors, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// accept records why as a mistake, unless it is empty. It reports whether it was empty.
-func (k *checker) accept(field, why string) bool {
+// accept records why as a validation error, unless it is empty. It reports whether it was empty.
+func (ck *checker) accept(field, why string) bool {
 	if why != "" {
-		k.errorf(field, "%s", why)
+		ck.errorf(field, "%s", why)
 	}
 	return why == ""
 }
 
 // noError records err as a validation error, and reports whether it was nil.
-func (k *checker) noError(field string, err error) bool {
+func (ck *checker) noError(field string, err error) bool {
 	if err != nil {
-		k.errorf(field, "%v", err)
+		ck.errorf(field, "%v", err)
 	}
 	return err == nil
 }
 
-// require records a mistake if a value is empty. purpose says what the key is for.
-func (k *checker) require(field, value, purpose string) {
+// require records a validation error if a value is empty. purpose says what the key is for.
+func (ck *checker) require(field, value, purpose string) {
 	if value == "" {
-		k.errorf(field, "is missing: %s", purpose)
+		ck.errorf(field, "is missing: %s", purpose)
 	}
 }
 
 // warnf records a warning.
-func (k *checker) warnf(field, format string, args ...any) {
-	k.warnings = append(k.warnings, k.c.mistake(field, fmt.Sprintf(format, args...)))
+func (ck *checker) warnf(field, format string, args ...any) {
+	ck.warnings = append(ck.warnings, ck.c.validationError(field, fmt.Sprintf(format, args...)))
 }
 
-// mistake returns an error at the position of a field or, if the field is missing, of its parent.
-func (c *Config) mistake(field, why string) *Error {
+// validationError returns an error at the position of a field or, if the field is missing, of its parent.
+func (c *Config) validationError(field, why string) *Error {
 	e := &Error{File: c.Path, Field: field, Why: why}
 	for at := field; ; at = parent(at) {
 		if p := c.at[at]; p != nil {
@@ -84,125 +84,125 @@ func (c *Config) mistake(field, why string) *Error {
 // parent is the path of the object that has the field.
 func parent(field string) string { return field[:max(strings.LastIndexAny(field, ".["), 0)] }
 
-// within checks a number, if it is given.
-func (k *checker) within(field string, n, low, high int) {
-	if _, given := k.c.at[field]; !given || low <= n && n <= high {
+// checkRange checks a number, if it is given.
+func (ck *checker) checkRange(field string, n, low, high int) {
+	if _, given := ck.c.at[field]; !given || low <= n && n <= high {
 		return
 	}
 	if high == math.MaxInt {
-		k.errorf(field, "%d must be %d or more", n, low)
+		ck.errorf(field, "%d must be %d or more", n, low)
 	} else {
-		k.errorf(field, "%d must be %d to %d", n, low, high)
+		ck.errorf(field, "%d must be %d to %d", n, low, high)
 	}
 }
 
-func (k *checker) check() {
-	k.nodes()
-	k.credentials()
-	k.buckets()
-	k.control()
-	k.management()
-	c := k.c
+func (ck *checker) check() {
+	ck.nodes()
+	ck.credentials()
+	ck.buckets()
+	ck.control()
+	ck.management()
+	c := ck.c
 	if c.Etcd != nil {
-		k.etcd()
+		ck.etcd()
 	} else {
-		k.require("store", c.Store, "the file for maps and epochs")
+		ck.require("store", c.Store, "the file for maps and epochs")
 	}
-	k.managers()
-	k.nodeConnections()
-	k.peers()
+	ck.checkManagers()
+	ck.nodeConnections()
+	ck.checkPeers()
 	if c.Connections < 0 || c.Connections > 64 {
-		k.errorf("connections", "%d must be 1 to 64", c.Connections)
+		ck.errorf("connections", "%d must be 1 to 64", c.Connections)
 	}
-	k.within("limits.moves_per_node", c.Limits.MovesPerNode, 1, math.MaxInt)
-	k.within("limits.backfills_per_node", c.Limits.BackfillsPerNode, 1, math.MaxInt)
-	k.within("throttle.moves_per_node", c.Throttle.MovesPerNode, 1, math.MaxInt)
+	ck.checkRange("limits.moves_per_node", c.Limits.MovesPerNode, 1, math.MaxInt)
+	ck.checkRange("limits.backfills_per_node", c.Limits.BackfillsPerNode, 1, math.MaxInt)
+	ck.checkRange("throttle.moves_per_node", c.Throttle.MovesPerNode, 1, math.MaxInt)
 	least := settings.MinFrozen(slices.ContainsFunc(c.Nodes, func(n Node) bool { return n.Agent != "" }))
 	if frozen := c.Limits.Frozen.Of(); frozen != 0 && frozen < least {
-		k.errorf("limits.frozen", "%v must be at least %v with these nodes", frozen, least)
+		ck.errorf("limits.frozen", "%v must be at least %v with these nodes", frozen, least)
 	}
 	if after := c.Retry.After.Of(); after != 0 && (after < 5*time.Second || after > time.Hour) {
-		k.errorf("retry.after", "%v must be 5s to 1h", after)
+		ck.errorf("retry.after", "%v must be 5s to 1h", after)
 	}
-	k.within("retry.max_attempts", c.Retry.MaxAttempts, 1, 3)
-	k.autoFailover()
+	ck.checkRange("retry.max_attempts", c.Retry.MaxAttempts, 1, 3)
+	ck.autoFailover()
 	if v := rebalance.Verification(c.Verify); v != rebalance.VerifyNothing && v != rebalance.VerifySeqnos && v != rebalance.VerifyData {
-		k.errorf("verify", "%q must be %s or %s", c.Verify, rebalance.VerifySeqnos, rebalance.VerifyData)
+		ck.errorf("verify", "%q must be %s or %s", c.Verify, rebalance.VerifySeqnos, rebalance.VerifyData)
 	}
-	k.log()
+	ck.log()
 }
 
 // nodeConnections checks the settings for connections to nodes.
-func (k *checker) nodeConnections() {
-	c := k.c
+func (ck *checker) nodeConnections() {
+	c := ck.c
 	if c.TLS != nil && (c.TLS.Certificate == "") != (c.TLS.Key == "") {
-		k.errorf("tls", "needs both certificate and key, or neither")
+		ck.errorf("tls", "needs both certificate and key, or neither")
 	}
 	for i, m := range c.Mechanisms {
 		field := fmt.Sprintf("mechanisms[%d]", i)
 		switch {
 		case !slices.Contains(kv.DefaultMechanisms(), kv.Mechanism(m)):
-			k.errorf(field, "%q must be one of %v", m, kv.DefaultMechanisms())
+			ck.errorf(field, "%q must be one of %v", m, kv.DefaultMechanisms())
 		case slices.Contains(c.Mechanisms[:i], m):
-			k.errorf(field, "%q is listed twice", m)
+			ck.errorf(field, "%q is listed twice", m)
 		}
 	}
 	if c.Credentials != nil && c.TLS == nil && !c.AllowPlainAuth && slices.Equal(c.Mechanisms, []string{string(kv.Plain)}) {
-		k.errorf("mechanisms", "%s sends the password unencrypted: use tls, or set allow_plain_auth: true", kv.Plain)
+		ck.errorf("mechanisms", "%s sends the password unencrypted: use tls, or set allow_plain_auth: true", kv.Plain)
 	}
 }
 
-// peers checks how managers and agents reach each other.
-func (k *checker) peers() {
-	if p := k.c.PeerTLS; p != nil && (p.CA == "" || p.Certificate == "" || p.Key == "") {
-		k.errorf("peer_tls", "needs ca, certificate and key; %s makes them", advice.NoCertificates().Command)
+// checkPeers checks how managers and agents reach each other.
+func (ck *checker) checkPeers() {
+	if p := ck.c.PeerTLS; p != nil && (p.CA == "" || p.Certificate == "" || p.Key == "") {
+		ck.errorf("peer_tls", "needs ca, certificate and key; %s makes them", advice.NoCertificates().Command)
 	}
 }
 
-func (k *checker) log() {
-	if f := k.c.Log.Format; f != "" && f != FormatText && f != FormatJSON {
-		k.errorf("log.format", "%q must be %s or %s", f, FormatText, FormatJSON)
+func (ck *checker) log() {
+	if f := ck.c.Log.Format; f != "" && f != FormatText && f != FormatJSON {
+		ck.errorf("log.format", "%q must be %s or %s", f, FormatText, FormatJSON)
 	}
 }
 
-func (k *checker) nodes() {
-	if len(k.c.Nodes) == 0 {
-		k.errorf("nodes", "must have at least one node")
+func (ck *checker) nodes() {
+	if len(ck.c.Nodes) == 0 {
+		ck.errorf("nodes", "must have at least one node")
 	}
 	names, addrs, agents, externals := map[string]int{}, map[string]int{}, map[string]int{}, map[string]int{}
-	for i, n := range k.c.Nodes {
+	for i, n := range ck.c.Nodes {
 		field := fmt.Sprintf("nodes[%d]", i)
-		k.unique(names, "nodes", i, "name", "name", n.Name)
-		k.within(field+".weight", n.Weight, 1, vbmap.MaxWeight)
-		if k.accept(field+".addr", AddrProblem(n.Addr)) {
-			k.unique(addrs, "nodes", i, "addr", "address", n.Addr)
+		ck.checkUnique(names, "nodes", i, "name", "name", n.Name)
+		ck.checkRange(field+".weight", n.Weight, 1, vbmap.MaxWeight)
+		if ck.accept(field+".addr", AddrProblem(n.Addr)) {
+			ck.checkUnique(addrs, "nodes", i, "addr", "address", n.Addr)
 			if system := (rebalance.Node{Addr: n.Addr, SystemPort: n.SystemPort}).SystemAddr(); system != n.Addr {
-				k.unique(addrs, "nodes", i, "system_port", "address", system)
+				ck.checkUnique(addrs, "nodes", i, "system_port", "address", system)
 			}
 		}
-		k.within(field+".system_port", n.SystemPort, 0, math.MaxUint16)
-		if k.advertised(field+".external", n.External) {
-			k.unique(externals, "nodes", i, "external", "external address", n.External)
+		ck.checkRange(field+".system_port", n.SystemPort, 0, math.MaxUint16)
+		if ck.checkAdvertised(field+".external", n.External) {
+			ck.checkUnique(externals, "nodes", i, "external", "external address", n.External)
 		}
-		if n.Agent != "" && k.accept(field+".agent", AgentProblem(n.Agent)) {
-			k.unique(agents, "nodes", i, "agent", "agent", n.Agent)
+		if n.Agent != "" && ck.accept(field+".agent", AgentProblem(n.Agent)) {
+			ck.checkUnique(agents, "nodes", i, "agent", "agent", n.Agent)
 		}
 	}
 }
 
 // once checks that a list entry has a value for a key, and that the value is unique in the list.
-func (k *checker) unique(seen map[string]int, list string, i int, key, what, value string) {
+func (ck *checker) checkUnique(seen map[string]int, list string, i int, key, what, value string) {
 	field := fmt.Sprintf("%s[%d].%s", list, i, key)
 	if value == "" {
-		k.errorf(field, "is missing")
+		ck.errorf(field, "is missing")
 	} else if first, twice := seen[value]; twice {
-		k.errorf(field, "%q is also the %s of %s[%d]", value, what, list, first)
+		ck.errorf(field, "%q is also the %s of %s[%d]", value, what, list, first)
 	} else {
 		seen[value] = i
 	}
 }
 
-// AddrProblem says what is wrong with an address to connect to, or "".
+// AddrProblem describes any problem with an address to connect to, or "".
 func AddrProblem(addr string) string {
 	if addr == "" {
 		return "is missing"
@@ -229,13 +229,13 @@ func AgentProblem(addr string) string {
 	return loopback.SocketProblem(path)
 }
 
-func (k *checker) credentials() {
-	c := k.c.Credentials
+func (ck *checker) credentials() {
+	c := ck.c.Credentials
 	if c == nil {
 		return
 	}
 	if c.User == "" {
-		k.errorf("credentials.user", "is missing")
+		ck.errorf("credentials.user", "is missing")
 	}
 	places := 0
 	for _, place := range []string{c.Password, c.PasswordFile, c.PasswordEnv} {
@@ -244,61 +244,61 @@ func (k *checker) credentials() {
 		}
 	}
 	if places != 1 {
-		k.errorf("credentials", "must have exactly one of password_file, password_env and password, has %d", places)
+		ck.errorf("credentials", "must have exactly one of password_file, password_env and password, has %d", places)
 	}
 }
 
-func (k *checker) buckets() {
+func (ck *checker) buckets() {
 	names := map[string]int{}
-	for i, b := range k.c.Buckets {
+	for i, b := range ck.c.Buckets {
 		field := fmt.Sprintf("buckets[%d]", i)
-		k.unique(names, "buckets", i, "name", "name", b.Name)
+		ck.checkUnique(names, "buckets", i, "name", "name", b.Name)
 		asWritten := struct { // a pointer, because 0 would otherwise mean the default
 			Bucket
 			VBuckets *int
 		}{b, &b.VBuckets}
 		for _, wrong := range settings.WrongBucketKeys(b.Kind, asWritten) {
-			if _, given := k.c.at[field+"."+wrong.Key]; given {
-				k.errorf(field+"."+wrong.Key, "%s must be %s", wrong.Value, wrong.Allowed)
+			if _, given := ck.c.at[field+"."+wrong.Key]; given {
+				ck.errorf(field+"."+wrong.Key, "%s must be %s", wrong.Value, wrong.Allowed)
 			}
 		}
 	}
 }
 
-// advertised checks an address that is advertised to clients, and reports whether there is a valid one.
-func (k *checker) advertised(field, addr string) bool {
-	return addr != "" && k.accept(field, AddrProblem(addr))
+// checkAdvertised checks an address that is advertised to clients, and reports whether there is a valid one.
+func (ck *checker) checkAdvertised(field, addr string) bool {
+	return addr != "" && ck.accept(field, AddrProblem(addr))
 }
 
-func (k *checker) management() {
-	m := k.c.Management
+func (ck *checker) management() {
+	m := ck.c.Management
 	switch {
 	case (m.Certificate == "") != (m.Key == ""):
-		k.errorf("management", "needs both certificate and key, or neither")
-	case m.Certificate != "" && k.c.TLS == nil:
-		k.errorf("management.certificate", "needs tls: clients connect to the nodes and to the manager the same way")
+		ck.errorf("management", "needs both certificate and key, or neither")
+	case m.Certificate != "" && ck.c.TLS == nil:
+		ck.errorf("management.certificate", "needs tls: clients connect to the nodes and to the manager the same way")
 	}
-	if m.Listen != "" && !m.Disabled && k.address("management.listen", m.Listen) {
+	if m.Listen != "" && !m.Disabled && ck.checkAddress("management.listen", m.Listen) {
 		if host, _, _ := net.SplitHostPort(m.Listen); m.Advertise == "" && allInterfaces(host) {
-			k.errorf("management.advertise", "is missing: clients cannot connect to %q", m.Listen)
+			ck.errorf("management.advertise", "is missing: clients cannot connect to %q", m.Listen)
 		}
 	}
-	k.advertised("management.advertise", m.Advertise)
-	if k.advertised("management.external", m.External) && m.Disabled {
-		k.errorf("management.external", "cannot be combined with disabled")
+	ck.checkAdvertised("management.advertise", m.Advertise)
+	if ck.checkAdvertised("management.external", m.External) && m.Disabled {
+		ck.errorf("management.external", "cannot be combined with disabled")
 	}
-	k.within("compaction.threshold", k.c.Compaction.Threshold, 1, 100)
-	k.within("compaction.vbuckets_per_node", k.c.Compaction.PerNode, 1, math.MaxInt)
+	ck.checkRange("compaction.threshold", ck.c.Compaction.Threshold, 1, 100)
+	ck.checkRange("compaction.vbuckets_per_node", ck.c.Compaction.PerNode, 1, math.MaxInt)
 }
 
-func (k *checker) control() {
-	c := k.c.Control
+func (ck *checker) control() {
+	c := ck.c.Control
 	if c.Socket == "" && c.Listen == "" {
-		k.errorf("control", "is missing: it needs a socket, or an address to listen on")
+		ck.errorf("control", "is missing: it needs a socket, or an address to listen on")
 	}
-	k.accept("control.socket", loopback.SocketProblem(k.c.Resolve(c.Socket)))
-	if c.Listen == "" || k.address("control.listen", c.Listen) {
-		k.access()
+	ck.accept("control.socket", loopback.SocketProblem(ck.c.Resolve(c.Socket)))
+	if c.Listen == "" || ck.checkAddress("control.listen", c.Listen) {
+		ck.checkAccess()
 	}
 }
 
@@ -308,24 +308,24 @@ type listener struct {
 	port        int
 }
 
-// address checks an address to listen on, also against those that were checked before.
-func (k *checker) address(field, addr string) bool {
+// checkAddress checks an address to listen on, also against those that were checked before.
+func (ck *checker) checkAddress(field, addr string) bool {
 	host, service, err := net.SplitHostPort(addr)
 	port, portErr := net.LookupPort("tcp", service) //nolint:noctx // as net.Listen reads it, without the network
 	switch {
 	case addr == "":
-		k.errorf(field, "is missing")
+		ck.errorf(field, "is missing")
 	case err != nil:
-		k.errorf(field, "%q must be host:port", addr)
+		ck.errorf(field, "%q must be host:port", addr)
 	case portErr != nil:
-		k.errorf(field, "%q: the port must be a number from 0 to 65535", addr)
+		ck.errorf(field, "%q: the port must be a number from 0 to 65535", addr)
 	default:
-		for _, other := range k.listeners {
+		for _, other := range ck.listeners {
 			if port != 0 && port == other.port && (host == other.host || allInterfaces(host) || allInterfaces(other.host)) {
-				k.errorf(field, "%d is also the port of %s", port, other.field)
+				ck.errorf(field, "%d is also the port of %s", port, other.field)
 			}
 		}
-		k.listeners = append(k.listeners, listener{field, host, port})
+		ck.listeners = append(ck.listeners, listener{field, host, port})
 		return true
 	}
 	return false

@@ -8,31 +8,31 @@ import (
 )
 
 // These checks call the code that a manager or an agent runs at its start, so that --check can't accept what the start refuses. They come last, and
-// only if nothing else is wrong, because the other checks can name the line of a mistake.
+// only if nothing else is wrong, because the other checks can name the line of an error.
 
-func (k *checker) managerStart() {
-	if k.c.invalid || len(k.errors) > 0 {
+func (ck *checker) managerStart() {
+	if ck.c.invalid || len(ck.errors) > 0 {
 		return
 	}
-	options, err := k.c.Cluster(slog.New(slog.DiscardHandler))
+	options, err := ck.c.Cluster(slog.New(slog.DiscardHandler))
 	if err == nil {
 		options, err = settings.Check(options)
 	}
-	if m := options.Management; k.noError("", err) && m.Listen != "" && !m.Disabled {
+	if m := options.Management; ck.noError("", err) && m.Listen != "" && !m.Disabled {
 		if _, err := settings.ManagementTLS(&options); err != nil {
-			k.errorf("management.certificate", "is missing: %v", err)
+			ck.errorf("management.certificate", "is missing: %v", err)
 		}
 	}
 }
 
-func (a *Agent) checkStart(k *checker) {
-	if a.invalid || len(k.errors) > 0 {
+func (a *Agent) checkStart(ck *checker) {
+	if a.invalid || len(ck.errors) > 0 {
 		return
 	}
 	options, err := a.Config(slog.New(slog.DiscardHandler))
 	if err == nil {
 		_, err = settings.CheckAgent(options)
 	}
-	k.noError("", err)
-	k.noError("state", nodeagent.CheckState(a.Resolve(a.State), a.Node))
+	ck.noError("", err)
+	ck.noError("state", nodeagent.CheckState(a.Resolve(a.State), a.Node))
 }

@@ -57,7 +57,7 @@ func (c *Config) Cluster(log *slog.Logger) (rebalance.Config, error) {
 		}
 		out.TLSSource = files.Config
 	}
-	if out.Peers, err = c.peers(log); err != nil {
+	if out.Peers, err = c.peerTLS(log); err != nil {
 		return out, fmt.Errorf("%s: peer_tls: %w", c.Path, err)
 	}
 	out.Management, err = c.management(log)
@@ -73,8 +73,8 @@ func (c *Config) nodes() (all []rebalance.Node) {
 	return all
 }
 
-// peers returns the TLS configuration between managers and agents, or nil without TLS.
-func (c *Config) peers(log *slog.Logger) (func() (*tls.Config, error), error) {
+// peerTLS returns the TLS configuration between managers and agents, or nil without TLS.
+func (c *Config) peerTLS(log *slog.Logger) (func() (*tls.Config, error), error) {
 	if c.PeerTLS == nil {
 		return nil, nil
 	}

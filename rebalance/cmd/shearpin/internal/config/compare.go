@@ -38,21 +38,21 @@ type comparison struct {
 }
 
 // add records a difference. The message is name followed by what, which describes the difference and gives advice.
-func (d *comparison) add(field, name, configured, is, what string) {
-	d.found = append(d.found, client.Difference{
-		Field: field, Line: d.c.mistake(field, what).Line, Name: name, Configured: configured, Cluster: is, Text: name + " " + what,
+func (c *comparison) add(field, name, configured, current, what string) {
+	c.found = append(c.found, client.Difference{
+		Field: field, Line: c.c.validationError(field, what).Line, Name: name, Configured: configured, Cluster: current, Text: name + " " + what,
 	})
 }
 
-func (d *comparison) node(field string, node Node, members []rebalance.Member) {
+func (c *comparison) node(field string, node Node, members []rebalance.Member) {
 	i := slices.IndexFunc(members, func(m rebalance.Member) bool { return m.Name == node.Name })
 	if i < 0 {
-		d.add(field, node.Name, node.Addr, "", "is in the configuration, but not a member: remove it there, or run "+
+		c.add(field, node.Name, node.Addr, "", "is in the configuration, but not a member: remove it there, or run "+
 			advice.NotMember(node.Name, node.Addr, node.Group, node.Agent, node.External, node.SystemPort).Command)
 		return
 	}
 	member := members[i]
-	for _, setting := range []struct{ key, configured, is string }{
+	for _, setting := range []struct{ key, configured, current string }{
 		{"addr", node.Addr, member.Addr},
 		{"group", normaliseValue(node.Group), member.Group},
 		{"weight", fmt.Sprint(cmp.Or(node.Weight, 1)), fmt.Sprint(cmp.Or(member.Weight, 1))},
@@ -60,8 +60,8 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 		{"external", node.External, member.External},
 		{"system_port", fmt.Sprint(node.SystemPort), fmt.Sprint(member.SystemPort)},
 	} {
-		if setting.configured != setting.is {
-			d.edit("nodes", field, setting.key, node.Name, setting.configured, setting.is)
+		if setting.configured != setting.current {
+			c.edit("nodes", field, setting.key, node.Name, setting.configured, setting.current)
 		}
 	}
 }
@@ -70,21 +70,21 @@ func (d *comparison) node(field string, node Node, members []rebalance.Member) {
 const none = "none"
 
 // edit records a difference that a command can resolve.
-func (d *comparison) edit(kind, field, key, name, configured, is string) {
-	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, but %s in the configuration: change it there, or run %s",
-		key, cmp.Or(is, none), cmp.Or(configured, none), advice.SettingDiffers(kind, name, key, configured).Command))
+func (c *comparison) edit(kind, field, key, name, configured, current string) {
+	c.add(field+"."+key, name, configured, current, fmt.Sprintf("has %s %s, but %s in the configuration: change it there, or run %s",
+		key, cmp.Or(current, none), cmp.Or(configured, none), advice.SettingDiffers(kind, name, key, configured).Command))
 }
 
-// fixed records a difference in a setting that can't be changed.
-func (d *comparison) fixed(field, key, name, configured, is string) {
-	d.add(field+"."+key, name, configured, is, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there",
-		key, cmp.Or(is, none), cmp.Or(configured, none)))
+// addImmutable records a difference in a setting that can't be changed.
+func (c *comparison) addImmutable(field, key, name, configured, current string) {
+	c.add(field+"."+key, name, configured, current, fmt.Sprintf("has %s %s, which cannot be changed, but %s in the configuration: change it there",
+		key, cmp.Or(current, none), cmp.Or(configured, none)))
 }
 
-func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.BucketStatus) {
+func (c *comparison) bucket(field string, bucket Bucket, buckets []rebalance.BucketStatus) {
 	i := slices.IndexFunc(buckets, func(b rebalance.BucketStatus) bool { return b.Name == bucket.Name })
 	if i < 0 {
-		d.add(field, bucket.Name, bucket.Name, "", "is in the configuration, but does not exist: remove it there, or the next start creates it")
+		c.add(field, bucket.Name, bucket.Name, "", "is in the configuration, but does not exist: remove it there, or the next start creates it")
 		return
 	}
 	for _, s := range settings.Table(buckets[i].Kind) {
@@ -99,9 +99,9 @@ func (d *comparison) bucket(field string, bucket Bucket, buckets []rebalance.Buc
 			actual, editable = "unknown", true
 		}
 		if editable {
-			d.edit("buckets", field, s.Name, bucket.Name, configured, actual)
+			c.edit("buckets", field, s.Name, bucket.Name, configured, actual)
 		} else {
-			d.fixed(field, s.Name, bucket.Name, configured, actual)
+			c.addImmutable(field, s.Name, bucket.Name, configured, actual)
 		}
 	}
 }

@@ -1,7 +1,7 @@
 // Package config reads the file that describes a cluster to its manager.
 //
 // Nothing is converted silently: an unknown key, a duplicate node, an address without a port or a number instead of
-// text is a mistake. All mistakes are reported together, each with file, line, column and field, and a file with any of
+// text is a validation error. All errors are reported together, each with file, line, column and field, and a file with any of
 // them is refused.
 package config
 
@@ -21,7 +21,7 @@ type Config struct {
 	Path string `yaml:"-"`
 	// at has the position of each field.
 	at map[string]*token.Position `yaml:"-"`
-	// invalid means that the file itself has mistakes.
+	// invalid means that the file itself has errors.
 	invalid bool `yaml:"-"`
 
 	Nodes       []Node       `yaml:"nodes"`

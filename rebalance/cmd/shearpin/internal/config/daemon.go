@@ -30,54 +30,54 @@ type Daemon struct {
 
 const defaultLocal = "127.0.0.1:11209"
 
-func (a *Agent) checkDaemon(k *checker) {
+func (a *Agent) checkDaemon(ck *checker) {
 	d := a.Daemon
-	k.require("daemon.command", d.Command, "the engine's program, such as /opt/couchbase/bin/memcached, or embedded")
+	ck.require("daemon.command", d.Command, "the engine's program, such as /opt/couchbase/bin/memcached, or embedded")
 	if d.Command == daemon.Embedded && d.SettingsFile != "" {
-		k.errorf("daemon.settings_file", "is only for real engines")
+		ck.errorf("daemon.settings_file", "is only for real engines")
 	}
-	k.require("daemon.folder", d.Folder, "where the engine keeps its buckets and logs")
-	enginePort(k, "daemon.listen", d.Listen)
+	ck.require("daemon.folder", d.Folder, "where the engine keeps its buckets and logs")
+	enginePort(ck, "daemon.listen", d.Listen)
 	if d.System != "" {
-		enginePort(k, "daemon.system", d.System)
+		enginePort(ck, "daemon.system", d.System)
 	}
 	if d.Local != "" && (AddrProblem(d.Local) != "" || !loopback.Is(d.Local)) {
-		k.errorf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
+		ck.errorf("daemon.local", "%q must be host:port on the loopback interface, because it is not encrypted", d.Local)
 	} else {
-		k.address("daemon.local", cmp.Or(d.Local, defaultLocal))
+		ck.checkAddress("daemon.local", cmp.Or(d.Local, defaultLocal))
 	}
 	switch encrypted := d.Certificate != ""; {
 	case encrypted != (d.Key != ""):
-		k.errorf("daemon", "needs both certificate and key, or neither")
+		ck.errorf("daemon", "needs both certificate and key, or neither")
 	case encrypted && (a.TLS == nil || a.TLS.CA == ""):
-		k.errorf("daemon.certificate", "needs tls.ca, because the agent must trust it")
+		ck.errorf("daemon.certificate", "needs tls.ca, because the agent must trust it")
 	case !encrypted && a.TLS != nil:
-		k.errorf("daemon.certificate", "is missing, but the agent connects with TLS")
+		ck.errorf("daemon.certificate", "is missing, but the agent connects with TLS")
 	}
 	if a.Credentials == nil || a.Credentials.User == "" {
-		k.errorf("credentials", "is missing: the daemon needs a user for managers and agents")
+		ck.errorf("credentials", "is missing: the daemon needs a user for managers and agents")
 	}
 }
 
 // enginePort checks an address that the engine listens on. Unlike our own, it can't have the name of a service as its port.
-func enginePort(k *checker, field, addr string) {
-	if k.address(field, addr) {
+func enginePort(ck *checker, field, addr string) {
+	if ck.checkAddress(field, addr) {
 		_, _, err := daemon.SplitAddr(addr)
-		k.noError(field, err)
+		ck.noError(field, err)
 	}
 }
 
-func (a *Agent) checkDaemonFiles(k *checker) {
+func (a *Agent) checkDaemonFiles(ck *checker) {
 	d := a.Daemon
-	k.certificate("daemon", d.Certificate, d.Key)
+	ck.certificate("daemon", d.Certificate, d.Key)
 	if d.SecondFile != "" {
-		k.secret("daemon.second_password_file", d.SecondFile)
+		ck.checkSecretFile("daemon.second_password_file", d.SecondFile)
 	}
-	if _, err := k.c.login(); err != nil || d.Command == "" { // the mistake has already been reported
+	if _, err := ck.c.login(); err != nil || d.Command == "" { // the error has already been reported
 		return
 	}
-	if c, err := a.DaemonConfig(); k.noError("daemon", err) {
-		k.noError("daemon.command", c.Check(context.Background()))
+	if c, err := a.DaemonConfig(); ck.noError("daemon", err) {
+		ck.noError("daemon.command", c.Check(context.Background()))
 	}
 }
 
@@ -87,7 +87,7 @@ func (a *Agent) DaemonConfig() (*daemon.Config, error) {
 	if d == nil {
 		return nil, errors.New("the daemon section is missing: it names the engine binary to run")
 	}
-	login, err := a.shared().login()
+	login, err := a.commonConfig().login()
 	if err != nil {
 		return nil, fmt.Errorf("credentials: %w", err)
 	}

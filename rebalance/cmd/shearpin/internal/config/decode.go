@@ -21,7 +21,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/textfile"
 )
 
-// decoder fills a Config, or an Agent, from the syntax tree of a file. It converts nothing: a value of the wrong type is a validation error. It collects all mistakes, and the position of each field for the checks that follow.
+// decoder fills a Config, or an Agent, from the syntax tree of a file. It converts nothing: a value of the wrong type is a validation error. It collects all errors, and the position of each field for the checks that follow.
 //
 // Its messages never quote a value, which may be a password.
 type decoder struct {
@@ -30,7 +30,7 @@ type decoder struct {
 	errors Errors
 }
 
-// read fills to, a pointer to a struct, from the content of a file. It reports whether there was anything to read, with or without mistakes.
+// read fills to, a pointer to a struct, from the content of a file. It reports whether there was anything to read, with or without errors.
 func (d *decoder) read(data []byte, to any) bool {
 	text, err := textfile.Decode(data)
 	if at, ok := errors.AsType[*textfile.Error](err); ok {
@@ -45,7 +45,7 @@ func (d *decoder) read(data []byte, to any) bool {
 	}
 	file, err := parser.Parse(tokens, 0)
 	if err != nil {
-		d.syntax(err, allKeys(into.Type()))
+		d.syntaxError(err, allKeys(into.Type()))
 		return false
 	}
 	var bodies []ast.Node
@@ -99,9 +99,9 @@ func tooDeep(tokens token.Tokens) *token.Position {
 
 var quoted = regexp.MustCompile(`"[^"]*"|'[^']{2,}'`)
 
-// syntax records why the file is not YAML. The parser's message may quote the file, so only what looks like a key is
+// syntaxError records why the file is not YAML. The parser's message may quote the file, so only what looks like a key is
 // kept.
-func (d *decoder) syntax(err error, keys []string) {
+func (d *decoder) syntaxError(err error, keys []string) {
 	e := &Error{File: d.file, Why: "is not YAML"}
 	if at, ok := errors.AsType[yaml.Error](err); ok {
 		if tk := at.GetToken(); tk != nil && tk.Position != nil {
@@ -123,7 +123,7 @@ func (d *decoder) syntax(err error, keys []string) {
 	d.errors = append(d.errors, e)
 }
 
-// fail records a mistake at a node of the tree, which may be nil.
+// fail records a validation error at a node of the tree, which may be nil.
 func (d *decoder) fail(field string, n ast.Node, why string) {
 	e := &Error{File: d.file, Field: field, Why: why}
 	if at := position(n); at != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Error is one mistake in a file.
+// Error is one error in a file.
 type Error struct {
 	File string
 	// Line and Column start at 1, and are 0 if there is no position. For a missing field, they point to where it belongs.
@@ -29,7 +29,7 @@ func (e *Error) Error() string {
 	return where + ": " + e.Why
 }
 
-// Errors are all mistakes in a file, in its order.
+// Errors are all errors in a file, in its order.
 type Errors []*Error
 
 func (e Errors) Error() string {
@@ -40,7 +40,7 @@ func (e Errors) Error() string {
 	return strings.Join(texts, "\n")
 }
 
-// Unwrap lets errors.As find a single mistake.
+// Unwrap lets errors.As find a single error.
 func (e Errors) Unwrap() []error {
 	errs := make([]error, len(e))
 	for i, one := range e {
@@ -49,7 +49,7 @@ func (e Errors) Unwrap() []error {
 	return errs
 }
 
-// without omits mistakes that merely follow from others: those in the same field as one of others, or in a field above or below it.
+// without omits errors that merely follow from others: those in the same field as one of others, or in a field above or below it.
 func (e Errors) without(others Errors) (rest Errors) {
 	within := func(inner, outer string) bool {
 		after, found := strings.CutPrefix(inner, outer)
@@ -63,8 +63,8 @@ func (e Errors) without(others Errors) (rest Errors) {
 	return rest
 }
 
-// sorted sorts the mistakes by their position in the file.
-func (e Errors) sorted() Errors {
+// sortByPosition sorts the errors by their position in the file.
+func (e Errors) sortByPosition() Errors {
 	slices.SortStableFunc(e, func(a, b *Error) int {
 		return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Column, b.Column))
 	})

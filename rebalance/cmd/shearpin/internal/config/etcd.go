@@ -30,74 +30,74 @@ type Etcd struct {
 // Format shows only where the store is.
 func (e Etcd) Format(f fmt.State, _ rune) { fmt.Fprint(f, e.Endpoints, e.Prefix) }
 
-func (k *checker) etcd() {
-	e := k.c.Etcd
-	if k.c.Store != "" {
-		k.errorf("store", "cannot be combined with etcd, which replaces it")
+func (ck *checker) etcd() {
+	e := ck.c.Etcd
+	if ck.c.Store != "" {
+		ck.errorf("store", "cannot be combined with etcd, which replaces it")
 	}
 	if len(e.Endpoints) == 0 {
-		k.errorf("etcd.endpoints", "is missing: the URLs of etcd's members")
+		ck.errorf("etcd.endpoints", "is missing: the URLs of etcd's members")
 	}
 	for i, endpoint := range e.Endpoints {
 		field := fmt.Sprintf("etcd.endpoints[%d]", i)
-		if u := k.url(field, endpoint); u != nil && u.Scheme == "http" && e.User != "" && !loopback.Is(u.Host) {
-			k.errorf(field, "%q sends the password unencrypted: use https", endpoint)
+		if u := ck.checkURL(field, endpoint); u != nil && u.Scheme == "http" && e.User != "" && !loopback.Is(u.Host) {
+			ck.errorf(field, "%q sends the password unencrypted: use https", endpoint)
 		}
 	}
 	if !strings.HasPrefix(e.Prefix, "/") || strings.HasSuffix(e.Prefix, "/") {
-		k.errorf("etcd.prefix", "%q must begin with / and not end with it, such as /shearpin/prod", e.Prefix)
+		ck.errorf("etcd.prefix", "%q must begin with / and not end with it, such as /shearpin/prod", e.Prefix)
 	}
 	if (e.Certificate == "") != (e.Key == "") {
-		k.errorf("etcd", "needs both certificate and key, or neither")
+		ck.errorf("etcd", "needs both certificate and key, or neither")
 	}
 	if (e.User == "") != (e.PasswordFile == "") {
-		k.errorf("etcd", "needs both user and password_file, or neither")
+		ck.errorf("etcd", "needs both user and password_file, or neither")
 	}
-	for i, n := range k.c.Nodes {
+	for i, n := range ck.c.Nodes {
 		if n.Agent == "" {
-			k.errorf(fmt.Sprintf("nodes[%d].agent", i), "is missing: with etcd every node needs an agent")
+			ck.errorf(fmt.Sprintf("nodes[%d].agent", i), "is missing: with etcd every node needs an agent")
 		}
 	}
 }
 
-// managers checks the managers' URLs, to which commands send their token.
-func (k *checker) managers() {
-	c := k.c.Control
-	if len(k.c.Managers) > 0 && c.Listen == "" {
-		k.errorf("managers", "needs control.listen with a token, so that commands can reach the managers")
+// checkManagers checks the managers' URLs, to which commands send their token.
+func (ck *checker) checkManagers() {
+	c := ck.c.Control
+	if len(ck.c.Managers) > 0 && c.Listen == "" {
+		ck.errorf("managers", "needs control.listen with a token, so that commands can reach the managers")
 	}
-	for i, at := range k.c.Managers {
+	for i, at := range ck.c.Managers {
 		field := fmt.Sprintf("managers[%d]", i)
-		if u := k.url(field, at); u != nil && u.Scheme == "http" && !c.Anywhere && !loopback.Is(u.Host) {
-			k.errorf(field, "%q sends the token unencrypted: use https, or set control.anywhere: true", at)
+		if u := ck.checkURL(field, at); u != nil && u.Scheme == "http" && !c.Anywhere && !loopback.Is(u.Host) {
+			ck.errorf(field, "%q sends the token unencrypted: use https, or set control.anywhere: true", at)
 		}
 	}
 }
 
-// url checks the URL of a server, and returns nil if it is wrong.
-func (k *checker) url(field, text string) *url.URL {
+// checkURL checks the URL of a server, and returns nil if it is wrong.
+func (ck *checker) checkURL(field, text string) *url.URL {
 	u, err := url.Parse(text)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || AddrProblem(u.Host) != "" || *u != (url.URL{Scheme: u.Scheme, Host: u.Host}) {
-		k.errorf(field, "%q must be https://HOST:PORT or http://HOST:PORT", text)
+		ck.errorf(field, "%q must be https://HOST:PORT or http://HOST:PORT", text)
 		return nil
 	}
 	return u
 }
 
-func (k *checker) etcdFiles() {
-	e := k.c.Etcd
+func (ck *checker) etcdFiles() {
+	e := ck.c.Etcd
 	if plain := slices.DeleteFunc(slices.Clone(e.Endpoints), encrypted); len(plain) > 0 && len(plain) < len(e.Endpoints) {
-		k.warnf("etcd.endpoints", "mixes http and https: the store is sent unencrypted to %s", strings.Join(plain, ", "))
+		ck.warnf("etcd.endpoints", "mixes http and https: the store is sent unencrypted to %s", strings.Join(plain, ", "))
 	}
-	k.retiredManagers()
-	k.authority("etcd.ca", e.CA)
-	k.certificate("etcd", e.Certificate, e.Key)
+	ck.retiredManagers()
+	ck.authority("etcd.ca", e.CA)
+	ck.certificate("etcd", e.Certificate, e.Key)
 	if e.PasswordFile == "" {
 		return
 	}
-	_, err := ReadSecret(k.c.Resolve(e.PasswordFile))
-	k.noError("etcd.password_file", err)
-	k.secret("etcd.password_file", e.PasswordFile)
+	_, err := ReadSecret(ck.c.Resolve(e.PasswordFile))
+	ck.noError("etcd.password_file", err)
+	ck.checkSecretFile("etcd.password_file", e.PasswordFile)
 }
 
 // EtcdOptions turns the section into etcd.Options. The password and the certificates are read now, and again for each connection.

@@ -12,14 +12,14 @@ import (
 	"github.com/shearpin/shearpin/rebalance/internal/util/loopback"
 )
 
-// LikelyMistake is a setting of a node that is almost certainly wrong. init refuses it in new input. Elsewhere it only causes a warning, because
+// SuspectSetting is a setting of a node that is almost certainly wrong. init refuses it in new input. Elsewhere it only causes a warning, because
 // existing clusters may have it.
-type LikelyMistake struct{ Key, Why string }
+type SuspectSetting struct{ Key, Why string }
 
-// LikelyMistakes returns a node's suspect settings. others are the nodes that are listed before it.
-func LikelyMistakes(n rebalance.Node, others []rebalance.Node) (mistakes []LikelyMistake) {
+// SuspectSettings returns a node's suspect settings. others are the nodes that are listed before it.
+func SuspectSettings(n rebalance.Node, others []rebalance.Node) (suspects []SuspectSetting) {
 	addf := func(key, format string, args ...any) {
-		mistakes = append(mistakes, LikelyMistake{key, fmt.Sprintf(format, args...)})
+		suspects = append(suspects, SuspectSetting{key, fmt.Sprintf(format, args...)})
 	}
 	if err := catalog.CheckNewName(n.Name); err != nil {
 		addf("name", "%v", err)
@@ -42,7 +42,7 @@ func LikelyMistakes(n rebalance.Node, others []rebalance.Node) (mistakes []Likel
 	if n.Agent == system || n.Agent == n.Addr {
 		addf("agent", "the agent and the engine cannot both listen on %s", n.Agent)
 	}
-	return mistakes
+	return suspects
 }
 
 // resemblesAddress reports whether a group's name is an IP address, or a name in the same domain as host. It may have a port.
@@ -54,24 +54,24 @@ func resemblesAddress(group, host string) bool {
 	return net.ParseIP(group) != nil || domain != "" && strings.HasSuffix(group, "."+domain)
 }
 
-// likelyMistakes warns of the suspect settings of all nodes, and of system ports that the manager itself uses.
-func (k *checker) likelyMistakes() {
-	all := k.c.nodes()
-	own, _, _ := net.SplitHostPort(k.c.Management.Advertise)
+// warnOfSuspectSettings warns of the suspect settings of all nodes, and of system ports that the manager itself uses.
+func (ck *checker) warnOfSuspectSettings() {
+	all := ck.c.nodes()
+	own, _, _ := net.SplitHostPort(ck.c.Management.Advertise)
 	for i, n := range all {
 		if AddrProblem(n.Addr) != "" {
 			return // it is reported as an error, and would distort the comparisons
 		}
-		for _, mistake := range LikelyMistakes(n, all[:i]) {
-			warning := Errors{k.c.mistake(fmt.Sprintf("nodes[%d].%s", i, mistake.Key), mistake.Why)}
-			k.warnings = append(k.warnings, warning.without(k.errors)...)
+		for _, suspect := range SuspectSettings(n, all[:i]) {
+			warning := Errors{ck.c.validationError(fmt.Sprintf("nodes[%d].%s", i, suspect.Key), suspect.Why)}
+			ck.warnings = append(ck.warnings, warning.without(ck.errors)...)
 		}
-		for _, listen := range []string{k.c.Control.Listen, k.c.Management.Listen} {
+		for _, listen := range []string{ck.c.Control.Listen, ck.c.Management.Listen} {
 			if host, port, err := net.SplitHostPort(listen); err == nil && allInterfaces(host) {
 				listen = net.JoinHostPort(own, port)
 			}
 			if n.SystemPort != 0 && n.SystemAddr() == listen {
-				k.warnf(fmt.Sprintf("nodes[%d].system_port", i), "the manager and the engine cannot both listen on %s", listen)
+				ck.warnf(fmt.Sprintf("nodes[%d].system_port", i), "the manager and the engine cannot both listen on %s", listen)
 			}
 		}
 	}

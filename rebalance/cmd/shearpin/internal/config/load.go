@@ -23,11 +23,11 @@ var (
 // maxFile bounds the size of the file, in bytes.
 const maxFile = 1 << 20
 
-// Load reads and checks a configuration. Mistakes are returned as [Errors]. The files of passwords and certificates are
+// Load reads and checks a configuration. Errors are returned as [Errors]. The files of passwords and certificates are
 // not read yet.
 func Load(path string) (*Config, error) { return ifValid(read(path, adviceManager, parse)) }
 
-// LoadControl is [Load] for commands, which only need to know where the manager is. Mistakes elsewhere in the file don't keep
+// LoadControl is [Load] for commands, which only need to know where the manager is. Errors elsewhere in the file don't keep
 // them from working.
 func LoadControl(path string) (*Config, error) {
 	c, wrong, err := read(path, adviceClient, parse)
@@ -39,7 +39,7 @@ func LoadControl(path string) (*Config, error) {
 	return ifValid(c, wrong, err)
 }
 
-// Check is [Load] and [Config.CheckFiles] in one, so that all mistakes are reported together.
+// Check is [Load] and [Config.CheckFiles] in one, so that all errors are reported together.
 func Check(path string) (c *Config, warnings Errors, err error) {
 	return withFiles(read(path, adviceManager, parse))
 }
@@ -48,17 +48,17 @@ func Check(path string) (c *Config, warnings Errors, err error) {
 func Parse(path string, data []byte) (*Config, error) {
 	c, wrong := parse(path, data)
 	if len(wrong) == 0 {
-		k := &checker{c: c}
-		k.socketFolder()
-		wrong = k.errors
+		ck := &checker{c: c}
+		ck.socketFolder()
+		wrong = ck.errors
 	}
 	return ifValid(c, wrong, nil)
 }
 
-// ifValid returns the configuration only if it has no mistakes. err is the error from reading the file.
+// ifValid returns the configuration only if it has no errors. err is the error from reading the file.
 func ifValid[F any](file *F, wrong Errors, err error) (*F, error) {
 	if err == nil && len(wrong) > 0 {
-		err = wrong.sorted()
+		err = wrong.sortByPosition()
 	}
 	if err != nil {
 		return nil, err
@@ -96,7 +96,7 @@ func read[F any](path, ifMissing string, parse func(path string, data []byte) (*
 	return file, wrong, nil
 }
 
-// parse returns as much of the configuration as it could read, or nil, and all mistakes.
+// parse returns as much of the configuration as it could read, or nil, and all errors.
 func parse(path string, data []byte) (*Config, Errors) {
 	c := &Config{Path: path, at: map[string]*token.Position{}}
 	d := &decoder{file: path, at: c.at}

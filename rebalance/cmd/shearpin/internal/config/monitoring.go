@@ -21,30 +21,30 @@ type Monitoring struct {
 // Remote reports whether other machines may connect.
 func (m Monitoring) Remote() bool { return m.Anywhere || m.TokenFile != "" && m.TLS != nil }
 
-func (m Monitoring) check(k *checker) {
+func (m Monitoring) check(ck *checker) {
 	if m.Listen == "" {
 		if m != (Monitoring{}) {
-			k.errorf("monitoring.listen", "is missing")
+			ck.errorf("monitoring.listen", "is missing")
 		}
 		return
 	}
-	k.address("monitoring.listen", m.Listen)
+	ck.checkAddress("monitoring.listen", m.Listen)
 	if !m.Remote() && !loopback.Is(m.Listen) {
-		k.errorf("monitoring.listen", "%q can be reached from other machines, which needs token_file and tls, or anywhere: true", m.Listen)
+		ck.errorf("monitoring.listen", "%q can be reached from other machines, which needs token_file and tls, or anywhere: true", m.Listen)
 	}
 	if t := m.TLS; t != nil && (t.Certificate == "" || t.Key == "") {
-		k.errorf("monitoring.tls", "needs both certificate and key")
+		ck.errorf("monitoring.tls", "needs both certificate and key")
 	}
 }
 
-func (a *Agent) checkMonitoringFiles(k *checker) {
+func (a *Agent) checkMonitoringFiles(ck *checker) {
 	if file := a.Monitoring.TokenFile; file != "" {
 		_, err := a.MonitoringToken()
-		k.noError("monitoring.token_file", err)
-		k.secret("monitoring.token_file", file)
+		ck.noError("monitoring.token_file", err)
+		ck.checkSecretFile("monitoring.token_file", file)
 	}
 	if t := a.Monitoring.TLS; t != nil {
-		k.certificate("monitoring.tls", t.Certificate, t.Key)
+		ck.certificate("monitoring.tls", t.Certificate, t.Key)
 	}
 }
 
@@ -58,7 +58,7 @@ func (a *Agent) MonitoringToken() (string, error) {
 
 // MonitoringTLS is like [Config.ControlTLS], for the agent's monitoring address.
 func (a *Agent) MonitoringTLS(log *slog.Logger) (*tls.Config, error) {
-	config, err := a.shared().serverTLS(a.Monitoring.TLS, log)
+	config, err := a.commonConfig().serverTLS(a.Monitoring.TLS, log)
 	if err != nil {
 		return nil, fmt.Errorf("tls: %w", err)
 	}

@@ -39,13 +39,13 @@ func managerID(certificate *x509.Certificate) string {
 }
 
 // retiredManagers warns of a file that doesn't have the intended effect.
-func (k *checker) retiredManagers() {
-	profile := k.c.Profile()
-	if _, err := os.Stat(k.c.Resolve(RetiredManagersFile)); err == nil && len(profile.Retired) == 0 {
-		k.warnf("etcd", "%s is ignored, because no certificate can be read from it", RetiredManagersFile)
+func (ck *checker) retiredManagers() {
+	profile := ck.c.Profile()
+	if _, err := os.Stat(ck.c.Resolve(RetiredManagersFile)); err == nil && len(profile.Retired) == 0 {
+		ck.warnf("etcd", "%s is ignored, because no certificate can be read from it", RetiredManagersFile)
 	}
 	if slices.Contains(profile.Retired, profile.ID) {
-		k.warnf("peer_tls.certificate", "is also in %s: each manager needs a key of its own", RetiredManagersFile)
+		ck.warnf("peer_tls.certificate", "is also in %s: each manager needs a key of its own", RetiredManagersFile)
 	}
 }
 

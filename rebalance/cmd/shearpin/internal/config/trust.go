@@ -41,7 +41,7 @@ func (a *Agent) TrustEngine() (*tls.Config, error) {
 	if a.Daemon == nil || a.Daemon.Certificate == "" {
 		return nil, nil
 	}
-	own := a.shared().certificates(a.Daemon.Certificate)
+	own := a.commonConfig().certificates(a.Daemon.Certificate)
 	if len(own) == 0 {
 		return nil, fmt.Errorf("%s: daemon.certificate: %s has no certificate", a.Path, a.Daemon.Certificate)
 	}

@@ -27,11 +27,11 @@ func (c *Console) Backups(all []backup.Summary) {
 			kind += " on " + printable.Line(b.Node)
 		}
 		rows = append(rows, []string{
-			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")), started, strconv.Itoa(b.Changes), size(b.Bytes),
+			strconv.Itoa(b.Number), b.State, kind, printable.Line(cmp.Or(b.Bucket, "-")), started, strconv.Itoa(b.Changes), formatSize(b.Bytes),
 		})
 		problems = append(problems, b.Problems...)
 	}
-	c.fittedTable(rows, "BUCKET", "CHANGES")
+	c.printFittedTable(rows, "BUCKET", "CHANGES")
 	c.lines(lists.Union(problems))
 }
 
@@ -46,7 +46,7 @@ func (c *Console) BackupCreated(b backup.Created) {
 	if b.RolledBack > 0 {
 		c.Step(fmt.Sprintf("vbuckets read in full, after a failover, a flush or a purge of tombstones: %d", b.RolledBack))
 	}
-	c.Step(fmt.Sprintf("backup %d is complete: %s, %d changes, %s", b.Number, b.Kind, b.Changes, size(b.Bytes)))
+	c.Step(fmt.Sprintf("backup %d is complete: %s, %d changes, %s", b.Number, b.Kind, b.Changes, formatSize(b.Bytes)))
 	if len(b.Deleted) > 0 {
 		c.Step("deleted old backups: " + strings.Trim(fmt.Sprint(b.Deleted), "[]"))
 	}

@@ -69,8 +69,8 @@ type sharedScreen struct {
 	w       io.Writer
 }
 
-func (b *sharedScreen) Write(p []byte) (n int, err error) {
-	b.console.withoutBar(func() { n, err = b.w.Write(p) })
+func (s *sharedScreen) Write(p []byte) (n int, err error) {
+	s.console.withoutBar(func() { n, err = s.w.Write(p) })
 	return n, err
 }
 
@@ -88,8 +88,8 @@ func (c *Console) withoutBar(write func()) {
 	_ = c.bar.RenderBlank()
 }
 
-// cut shortens a text to width characters.
-func cut(text string, width int) string {
+// truncate shortens a text to width characters.
+func truncate(text string, width int) string {
 	if runes := []rune(text); len(runes) > max(width, 1) {
 		return string(runes[:max(width, 1)-1]) + "…"
 	}
@@ -111,7 +111,7 @@ func (c *Console) Begin(text string, total int) demo.Task {
 		left -= countWidth
 	}
 	options := []progressbar.Option{
-		progressbar.OptionSetDescription(cut(label, columns-barFrameWidth-narrowestBar)), progressbar.OptionSetPredictTime(counted),
+		progressbar.OptionSetDescription(truncate(label, columns-barFrameWidth-narrowestBar)), progressbar.OptionSetPredictTime(counted),
 		progressbar.OptionSetElapsedTime(counted),
 	}
 	if counted {

@@ -51,7 +51,7 @@ func describeWithin(p rebalance.Progress, width int) string {
 			return text
 		}
 	}
-	return cut(describe(p), width)
+	return truncate(describe(p), width)
 }
 
 // Show updates the progress.
@@ -60,7 +60,7 @@ func (m *Moves) Show(p rebalance.Progress) {
 		m.console.mu.Lock()
 		defer m.console.mu.Unlock()
 		width := m.console.columns() - barFrameWidth - m.width()
-		m.bar.Describe(cut(printable.Text(describeWithin(p, width)), width))
+		m.bar.Describe(truncate(printable.Text(describeWithin(p, width)), width))
 		// The bar disappears when it is full, which must not happen before End.
 		_ = m.bar.Set(min(int(p.Fraction*perMille), perMille-1))
 		return
@@ -84,8 +84,8 @@ func (m *Moves) End() {
 	m.console.endBar()
 }
 
-// roughly formats a duration without false precision: 36 days, 3h8m, 1m30s.
-func roughly(d time.Duration) string {
+// roughDuration formats a duration without false precision: 36 days, 3h8m, 1m30s.
+func roughDuration(d time.Duration) string {
 	const day = 24 * time.Hour
 	switch {
 	case d >= 2*day:
@@ -117,13 +117,13 @@ func describe(p rebalance.Progress) string {
 		fmt.Fprintf(&b, ", %d of %d documents", p.Items.Done, p.Items.Total)
 	}
 	if t := p.Throttle; t != nil && t.BytesPerSecond > 0 {
-		fmt.Fprintf(&b, ", throttled to %s/s", size(t.BytesPerSecond))
+		fmt.Fprintf(&b, ", throttled to %s/s", formatSize(t.BytesPerSecond))
 	}
 	if t := p.Throttle; t != nil && t.MovesPerNode > 0 {
 		fmt.Fprintf(&b, ", throttled to %s per node", trouble.Count(t.MovesPerNode, "move"))
 	}
 	if p.RemainingKnown && p.Remaining >= time.Second {
-		fmt.Fprintf(&b, ", about %s left", roughly(p.Remaining))
+		fmt.Fprintf(&b, ", about %s left", roughDuration(p.Remaining))
 	}
 	if p.State != "" && p.State != rebalance.Rebalancing {
 		fmt.Fprintf(&b, ", %s", p.State)

@@ -30,14 +30,14 @@ func (c *Console) Nodes(members []rebalance.Member, statuses []rebalance.NodeSta
 			return text
 		}
 		row := []string{
-			m.Name, m.Addr, orDash(m.Group), string(m.Membership), state(n), figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
+			m.Name, m.Addr, orDash(m.Group), string(m.Membership), formatState(n), figure(memory(n.Memory)), figure(disk(n.Disk)), orDash(n.Version), trouble.Stamp(n.Since),
 		}
 		if agents {
-			row = append(row, agent(n.Agent))
+			row = append(row, formatAgent(n.Agent))
 		}
 		rows = append(rows, row)
 	}
-	c.fittedTable(rows, "ENGINE", "GROUP", "AGENT", "SINCE", "DISK", "ADDRESS", "MEMORY")
+	c.printFittedTable(rows, "ENGINE", "GROUP", "AGENT", "SINCE", "DISK", "ADDRESS", "MEMORY")
 	c.findings(trouble.Nodes(statuses))
 }
 
@@ -74,16 +74,16 @@ func (c *Console) Down(s rebalance.Status) {
 
 func remedyText(r rebalance.Remedy) string { return advice.Advice(r).String() }
 
-// state returns a node's state in a word or two, such as "up" or "down: refused".
-func state(n rebalance.NodeStatus) string {
+// formatState returns a node's state in a word or two, such as "up" or "down: refused".
+func formatState(n rebalance.NodeStatus) string {
 	if n.Problem == "" {
 		return orDash(string(n.State))
 	}
 	return fmt.Sprintf("%s, %s", n.State, strings.ReplaceAll(string(n.Problem), "_", " "))
 }
 
-// agent formats the address of a node's agent, and the state of the manager's connection to it.
-func agent(a *rebalance.NodeAgent) string {
+// formatAgent formats the address of a node's agent, and the state of the manager's connection to it.
+func formatAgent(a *rebalance.NodeAgent) string {
 	switch {
 	case a == nil:
 		return "-"
@@ -97,15 +97,15 @@ func memory(m rebalance.NodeMemory) string {
 	if m.Quota == 0 {
 		return "-"
 	}
-	return fmt.Sprintf("%s of %s", size(m.Used), size(m.Quota))
+	return fmt.Sprintf("%s of %s", formatSize(m.Used), formatSize(m.Quota))
 }
 
 func disk(d rebalance.NodeDisk) string {
 	switch {
 	case d.Free != nil:
-		return fmt.Sprintf("%s, %s free", size(d.Used), size(*d.Free))
+		return fmt.Sprintf("%s, %s free", formatSize(d.Used), formatSize(*d.Free))
 	case d.Used == 0:
 		return "-"
 	}
-	return size(d.Used)
+	return formatSize(d.Used)
 }

@@ -26,13 +26,13 @@ func (c *Console) Plan(p *rebalance.Plan) {
 				fmt.Fprintf(w, "%s\t%d → %d\t%d → %d\t%d\t%d\n", node, n.ActivesBefore, n.ActivesAfter, n.ReplicasBefore, n.ReplicasAfter, n.Built, n.Dropped)
 			}
 		})
-		c.files(b)
+		c.printFiles(b)
 	}
-	c.room(p.Room)
+	c.printCapacity(p.Room)
 }
 
-// files says how many new copies of a bucket will be files, and why the others won't. It prints nothing unless the bucket asks for files.
-func (c *Console) files(b rebalance.BucketPlan) {
+// printFiles says how many new copies of a bucket will be files, and why the others won't. It prints nothing unless the bucket asks for files.
+func (c *Console) printFiles(b rebalance.BucketPlan) {
 	files, others, reasons := 0, 0, map[string]int{}
 	for _, move := range b.Moves {
 		files, others = files+len(move.Files), others+len(move.NoFiles)
@@ -64,7 +64,7 @@ func (c *Console) Throttle(t rebalance.Throttle) {
 		moves = fmt.Sprint(t.MovesPerNode)
 	}
 	if t.BytesPerSecond > 0 {
-		rate = size(t.BytesPerSecond) + "/s"
+		rate = formatSize(t.BytesPerSecond) + "/s"
 	}
 	c.table(func(w io.Writer) {
 		fmt.Fprintf(w, "Moves per node\t%s\n", moves)
@@ -109,8 +109,8 @@ func (c *Console) WholeReport(r rebalance.Report) {
 	}
 }
 
-// room prints the resources that nodes lack for their new copies, and those that are unknown.
-func (c *Console) room(rooms []rebalance.NodeRoom) {
+// printCapacity prints the resources that nodes lack for their new copies, and those that are unknown.
+func (c *Console) printCapacity(rooms []rebalance.NodeRoom) {
 	short, unknown := false, []string{}
 	for _, r := range rooms {
 		switch {

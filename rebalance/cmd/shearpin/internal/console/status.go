@@ -109,8 +109,8 @@ func (c *Console) Buckets(s rebalance.Status) {
 			moving = "?" // the number is still being computed
 		}
 		rows = append(rows, []string{
-			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), size(b.QuotaBytes),
-			strconv.Itoa(b.Map.Lost + conditions.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, copies(b.Map.Nodes),
+			b.Name, strconv.Itoa(b.VBuckets), strconv.Itoa(b.Replicas), formatSize(b.QuotaBytes),
+			strconv.Itoa(b.Map.Lost + conditions.Unreachable(s, b)), strconv.Itoa(b.Map.Short), moving, formatCopies(b.Map.Nodes),
 		})
 	}
 	const afterQuota = 4
@@ -128,7 +128,7 @@ func (c *Console) Buckets(s rebalance.Status) {
 			rows[i+1] = slices.Insert(rows[i+1], afterQuota, cmp.Or(b.Backend, string(b.Kind)))
 		}
 	}
-	c.fittedTable(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")
+	c.printFittedTable(rows, "ACTIVE+REPLICA BY NODE", "COPY", "EVICTION", "QUOTA", "VBUCKETS", "REPLICAS")
 	for _, b := range s.Buckets {
 		if unusual := settings.Unusual(b.BucketSettings); unusual != "" {
 			c.Step(b.Name + ": " + unusual)
@@ -141,8 +141,8 @@ func (c *Console) Buckets(s rebalance.Status) {
 // namedNodes is the largest number of nodes for which a bucket's copies are listed node by node.
 const namedNodes = 8
 
-// copies says how many copies each node has.
-func copies(nodes map[string]rebalance.CopyCount) string {
+// formatCopies says how many copies each node has.
+func formatCopies(nodes map[string]rebalance.CopyCount) string {
 	var each []string
 	var actives, replicas []int
 	for _, node := range slices.Sorted(maps.Keys(nodes)) {
@@ -245,6 +245,6 @@ func (c *Console) Users(users cluster.Users) {
 	for _, u := range users.Users {
 		rows = append(rows, []string{u.Name, map[bool]string{false: "1", true: "2"}[u.Rotating], strings.Trim(fmt.Sprint(u.Roles), "[]")})
 	}
-	c.fittedTable(rows)
+	c.printFittedTable(rows)
 	c.findings(trouble.UsersBehind(users.Behind))
 }

@@ -23,8 +23,8 @@ func (c *Console) table(write func(w io.Writer)) {
 	c.write(rows.String())
 }
 
-// fittedTable prints a table. On a terminal it leaves out the optional columns, in the given order, until the rest fits.
-func (c *Console) fittedTable(rows [][]string, optional ...string) {
+// printFittedTable prints a table. On a terminal it leaves out the optional columns, in the given order, until the rest fits.
+func (c *Console) printFittedTable(rows [][]string, optional ...string) {
 	width := func() (all int) {
 		for column := range rows[0] {
 			widest := 0
@@ -60,8 +60,8 @@ func quoteIfNeeded(text string) string {
 	return text
 }
 
-// size formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and configuration accept it.
-func size[N ~int64 | ~uint64](bytes N) string {
+// formatSize formats a number of bytes in the largest unit that fits: 512 B, 1.5 GiB. Flags and configuration accept it.
+func formatSize[N ~int64 | ~uint64](bytes N) string {
 	if bytes < 1024 {
 		return fmt.Sprintf("%d B", bytes)
 	}

@@ -46,7 +46,7 @@ func (c *Console) Explanation(e rebalance.Explanation) {
 				fmt.Fprintf(w, "%s\t%s\t%s\t-\t-\t-\t-\t-\n", vb.Node, should, state)
 				continue
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\n", vb.Node, should, vb.State, vb.Seqno, vb.Behind, vb.Persisted, stream(vb.Stream), history(vb.History))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%d\t%d\t%s\t%s\n", vb.Node, should, vb.State, vb.Seqno, vb.Behind, vb.Persisted, stream(vb.Stream), formatHistory(vb.History))
 		}
 	})
 	for _, finding := range e.Findings {
@@ -78,8 +78,8 @@ func stream(s *rebalance.ExplainedStream) string {
 	return fmt.Sprintf("not %s, again at %s", s.From, trouble.Stamp(s.RetryAt))
 }
 
-// history is the newest branch of a copy, as in a failover log.
-func history(log []rebalance.HistoryBranch) string {
+// formatHistory is the newest branch of a copy, as in a failover log.
+func formatHistory(log []rebalance.HistoryBranch) string {
 	if len(log) == 0 {
 		return "-"
 	}

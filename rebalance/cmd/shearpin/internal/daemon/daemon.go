@@ -103,7 +103,7 @@ func (c *Config) prepare(ctx context.Context) (running *os.File, err error) {
 	if err := c.write(ctx, nil); err != nil {
 		return nil, errors.Join(err, running.Close())
 	}
-	_ = c.changeGate(gate.restarted) // on a full disk the buckets stay open, because the agent could not open them again either
+	_ = c.changeGate(gate.afterRestart) // on a full disk the buckets stay open, because the agent could not open them again either
 	c.recordCgroup()
 	return running, nil
 }

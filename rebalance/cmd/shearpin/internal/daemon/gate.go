@@ -52,8 +52,8 @@ func (c *Config) changeGate(change func(gate) gate) error {
 	return c.writePrivileges(all.Privileges, change(c.readGate()))
 }
 
-// restarted is the gate at a start of the engine.
-func (g gate) restarted() gate {
+// afterRestart is the gate at a start of the engine.
+func (g gate) afterRestart() gate {
 	if len(g.Closed)+len(g.Open) == 0 {
 		return g
 	}
@@ -79,7 +79,7 @@ func (g gate) restrict(entry any) {
 
 // AfterAdmission implements AgentConfig.AfterAdmission. If it fails, Run tries again and reports why.
 func (k *Keeper) AfterAdmission(ctx context.Context, _ string) {
-	_ = k.locked(ctx, func(ctx context.Context) error {
+	_ = k.withLock(ctx, func(ctx context.Context) error {
 		if !k.usersKnown { // a new connection: the keeper may lack its own privileges
 			if err := k.refresh(ctx); err != nil {
 				return err
@@ -105,7 +105,7 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 	for _, name := range sortedUnion(present, k.gate.Closed) {
 		open := !slices.Contains(k.gate.Closed, name)
 		if !open && slices.Contains(present, name) {
-			if open, err = k.admitted(ctx, name); err != nil {
+			if open, err = k.admitsClients(ctx, name); err != nil {
 				return fmt.Errorf("checking whether bucket %s admits clients: %w", name, err)
 			}
 		}
@@ -137,9 +137,9 @@ func (k *Keeper) openBuckets(ctx context.Context) error {
 // noBucket deselects the bucket, whose deletion would close the connection.
 const noBucket = "@no bucket@"
 
-// admitted reports whether a bucket admits clients. A config-only bucket doesn't: the engine may load
+// admitsClients reports whether a bucket admits clients. A config-only bucket doesn't: the engine may load
 // outdated copies into it at any time, and its connections stay open.
-func (k *Keeper) admitted(ctx context.Context, bucket string) (admits bool, err error) {
+func (k *Keeper) admitsClients(ctx context.Context, bucket string) (admits bool, err error) {
 	if err = k.client.SelectBucket(ctx, bucket); err == nil {
 		err = k.client.Stats(ctx, "", func(key, value string) {
 			admits = admits || key == "ep_degraded_mode" && (value == "false" || value == "0")

@@ -19,8 +19,8 @@ import (
 
 const gatePassword = "a long password"
 
-// gated is an embedded node with the daemon's files, and its keeper. The user shop may use the bucket orders, and the user reports all buckets.
-type gated struct {
+// gatedNode is an embedded node with the daemon's files, and its keeper. The user shop may use the bucket orders, and the user reports all buckets.
+type gatedNode struct {
 	*Config
 	t      *testing.T
 	node   *kvnode.Node
@@ -29,9 +29,9 @@ type gated struct {
 }
 
 // startGated returns a node that has admitted the buckets orders and stock, has restarted, and has loaded them again.
-func startGated(t *testing.T) *gated {
+func startGated(t *testing.T) *gatedNode {
 	long.Only(t)
-	g := &gated{t: t, Config: &Config{
+	g := &gatedNode{t: t, Config: &Config{
 		Command: Embedded, Folder: t.TempDir(), Listen: "127.0.0.1:0", Local: "127.0.0.1:0", User: "manager", Passwords: []string{gatePassword},
 	}}
 	g.prepareStart()
@@ -55,13 +55,13 @@ func startGated(t *testing.T) *gated {
 	return g
 }
 
-func (g *gated) prepareStart() {
+func (g *gatedNode) prepareStart() {
 	running, err := g.prepare(g.t.Context())
 	require.NoError(g.t, err)
 	unlock(running)
 }
 
-func (g *gated) restartEngine() {
+func (g *gatedNode) restartEngine() {
 	g.node.Kill()
 	if client := g.keeper.client; client != nil {
 		<-client.Done()
@@ -70,12 +70,12 @@ func (g *gated) restartEngine() {
 	require.NoError(g.t, g.node.Restart())
 }
 
-func (g *gated) restartAgent() {
+func (g *gatedNode) restartAgent() {
 	g.keeper = NewKeeper(g.Config)
 	g.t.Cleanup(g.keeper.disconnect)
 }
 
-func (g *gated) addUser(name string, role cluster.Role) {
+func (g *gatedNode) addUser(name string, role cluster.Role) {
 	var err error
 	g.list, err = g.list.Add(cluster.NewUser{Name: name, Password: gatePassword, Roles: []cluster.Role{role}})
 	require.NoError(g.t, err)
@@ -84,7 +84,7 @@ func (g *gated) addUser(name string, role cluster.Role) {
 	require.NoError(g.t, g.keeper.SetUsers(g.t.Context(), hashes, privileges))
 }
 
-func (g *gated) connect(user, bucket string) (*kv.Client, error) {
+func (g *gatedNode) connect(user, bucket string) (*kv.Client, error) {
 	client, err := kv.Connect(g.t.Context(), kv.Endpoint{Node: "n0", Addr: g.Local, Credentials: kv.Credentials{User: user, Password: gatePassword}}, bucket)
 	if err == nil {
 		g.t.Cleanup(func() { _ = client.Close() })
@@ -92,25 +92,25 @@ func (g *gated) connect(user, bucket string) (*kv.Client, error) {
 	return client, err
 }
 
-func (g *gated) manager(bucket string) *kv.Client {
+func (g *gatedNode) manager(bucket string) *kv.Client {
 	client, err := g.connect(g.User, bucket)
 	require.NoError(g.t, err)
 	return client
 }
 
-func (g *gated) load(bucket string) {
+func (g *gatedNode) load(bucket string) {
 	require.NoError(g.t, g.manager("").CreateBucket(g.t.Context(), bucket, "max_vbuckets=1;data_traffic_enabled=false"))
 	require.NoError(g.t, g.manager(bucket).SetVBucket(g.t.Context(), 0, mcbp.VBucketActive, nil))
 }
 
-func (g *gated) admit(bucket string) {
+func (g *gatedNode) admit(bucket string) {
 	require.NoError(g.t, g.manager(bucket).EnableTraffic(g.t.Context()))
 	g.keeper.AfterAdmission(g.t.Context(), bucket)
 }
 
 // check is one round of Run.
-func (g *gated) check() {
-	require.NoError(g.t, g.keeper.locked(g.t.Context(), func(ctx context.Context) error {
+func (g *gatedNode) check() {
+	require.NoError(g.t, g.keeper.withLock(g.t.Context(), func(ctx context.Context) error {
 		_, err := g.keeper.update(ctx)
 		require.NoError(g.t, err)
 		return g.keeper.openBuckets(ctx)
@@ -118,7 +118,7 @@ func (g *gated) check() {
 }
 
 // selectable returns the loaded buckets that a user can select.
-func (g *gated) selectable(user string) (buckets []string) {
+func (g *gatedNode) selectable(user string) (buckets []string) {
 	client, err := g.connect(user, "")
 	require.NoError(g.t, err)
 	for _, bucket := range g.node.Buckets() {

@@ -108,7 +108,7 @@ func (k *Keeper) Run(ctx context.Context, log *slog.Logger) {
 	for problem := ""; ctx.Err() == nil; {
 		var lost <-chan struct{}
 		interval := retryInterval
-		err := k.locked(ctx, func(ctx context.Context) error {
+		err := k.withLock(ctx, func(ctx context.Context) error {
 			updated, err := k.update(ctx)
 			if updated {
 				log.Info("daemon_updated")
@@ -151,7 +151,7 @@ func (k *Keeper) SetUsers(ctx context.Context, hashes, privileges []byte) error 
 	if err != nil {
 		return err
 	}
-	return k.locked(ctx, func(ctx context.Context) error {
+	return k.withLock(ctx, func(ctx context.Context) error {
 		if k.usersKnown && bytes.Equal(text, k.users) {
 			return nil
 		}
@@ -160,8 +160,8 @@ func (k *Keeper) SetUsers(ctx context.Context, hashes, privileges []byte) error 
 	})
 }
 
-// locked calls do with the lock held and a timeout, after dropping a broken connection.
-func (k *Keeper) locked(ctx context.Context, do func(context.Context) error) error {
+// withLock calls do with the lock held and a timeout, after dropping a broken connection.
+func (k *Keeper) withLock(ctx context.Context, do func(context.Context) error) error {
 	select {
 	case k.lock <- struct{}{}:
 		defer func() { <-k.lock }()

@@ -35,16 +35,16 @@ var settingTypes = []struct {
 		tcp_keepalive_idle tcp_keepalive_interval tcp_keepalive_probes tcp_unauthenticated_user_timeout tcp_user_timeout threads verbosity`},
 	{`a whole number without quotes, or a word such as "default"`, isCountOrWord, `num_auxio_threads num_io_threads_per_core num_nonio_threads
 		num_reader_threads num_storage_threads num_writer_threads`},
-	{"true or false without quotes", is[bool], `allow_localhost_interface breakpad.enabled clustermap_push_notifications_enabled collections_enabled
+	{"true or false without quotes", hasType[bool], `allow_localhost_interface breakpad.enabled clustermap_push_notifications_enabled collections_enabled
 		datatype_json datatype_snappy dcp_snapshot_marker_hps_enabled dcp_snapshot_marker_purge_seqno_enabled dedupe_nmvb_maps
 		enable_deprecated_bucket_autoselect external_auth_service external_auth_service_scram_support logger.console logger.unit_test
 		not_locked_returns_tmpfail tracing_enabled xattr_enabled`},
-	{"a string", is[string], `audit_file breakpad.minidump_dir dcp_consumer_max_marker_version dcp_disconnect_when_stuck_name_regex deployment_model
+	{"a string", hasType[string], `audit_file breakpad.minidump_dir dcp_consumer_max_marker_version dcp_disconnect_when_stuck_name_regex deployment_model
 		error_maps_dir logger.filename phosphor_config portnumber_file prometheus.family sasl_mechanisms scramsha_fallback_salt ssl_sasl_mechanisms`},
-	{"an object", is[object], `breakpad client_cert_auth logger opcode_attributes_override prometheus`},
+	{"an object", hasType[object], `breakpad client_cert_auth logger opcode_attributes_override prometheus`},
 }
 
-func is[T any](value any) bool {
+func hasType[T any](value any) bool {
 	_, ok := value.(T)
 	return ok
 }
@@ -167,17 +167,17 @@ func port(ctx context.Context, tag, addr string, encrypted, system bool) (object
 	if err != nil {
 		return nil, err
 	}
-	is := object{"tag": tag, "host": host, "port": number, "tls": encrypted, "system": system, "ipv4": "required", "ipv6": "off"}
+	value := object{"tag": tag, "host": host, "port": number, "tls": encrypted, "system": system, "ipv4": "required", "ipv6": "off"}
 	switch ip, err := netip.ParseAddr(cmp.Or(host, "0.0.0.0")); {
 	case ip.IsUnspecified(): // both families, as for our own ports: the machine's name may only have an address in one of them
-		is["host"], is["ipv6"] = "*", "optional"
+		value["host"], value["ipv6"] = "*", "optional"
 		if ip.Is6() {
-			is["ipv4"], is["ipv6"] = "optional", "required"
+			value["ipv4"], value["ipv6"] = "optional", "required"
 		}
 	case ip.Is6(), err != nil && onlyIPv6(ctx, host):
-		is["ipv4"], is["ipv6"] = "off", "required"
+		value["ipv4"], value["ipv6"] = "off", "required"
 	}
-	return is, nil
+	return value, nil
 }
 
 // onlyIPv6 reports whether a name has only IPv6 addresses. It returns false if the lookup fails, which the daemon then reports.

@@ -39,9 +39,9 @@ func TestAPortOnAllInterfacesHasBothFamilies(t *testing.T) {
 		":1": "* required optional", "0.0.0.0:1": "* required optional", "[::]:1": "* optional required",
 		"127.0.0.1:1": "127.0.0.1 required off", "[::1]:1": "::1 off required",
 	} {
-		is, err := port(t.Context(), "public", addr, false, false)
+		value, err := port(t.Context(), "public", addr, false, false)
 		require.NoError(t, err)
-		assert.Equal(t, want, fmt.Sprintf("%s %s %s", is["host"], is["ipv4"], is["ipv6"]), addr)
+		assert.Equal(t, want, fmt.Sprintf("%s %s %s", value["host"], value["ipv4"], value["ipv6"]), addr)
 	}
 }
 

@@ -30,7 +30,7 @@ type Demo struct {
 
 	credentials *kv.Credentials
 	plan        *fault.Plan // nil without a fault
-	site        site
+	deployment  deployment
 	// up means that the manager has been started.
 	up       bool
 	eventLog *logReader
@@ -40,8 +40,8 @@ type Demo struct {
 	clients []*kvclient.Client
 	// acked is the path of the file that Held wrote.
 	acked string
-	// doing is the current step, for errors.
-	doing string
+	// activity is the current step, for errors.
+	activity string
 }
 
 // TimeoutError ends a run that exceeded --timeout.
@@ -60,9 +60,9 @@ func New(opts Options, log *slog.Logger, report Reporter) *Demo {
 		d.plan = fault.New(fault.Options{Kind: kind, VB: opts.FaultVB, Log: d.log})
 	}
 	if opts.Agents {
-		d.site = &multiProcess{opts: opts, credentials: d.credentials, plan: d.plan, trace: d.log}
+		d.deployment = &multiProcess{opts: opts, credentials: d.credentials, plan: d.plan, trace: d.log}
 	} else {
-		d.site = &embedded{opts: opts, credentials: d.credentials, plan: d.plan, log: d.log}
+		d.deployment = &inProcess{opts: opts, credentials: d.credentials, plan: d.plan, log: d.log}
 	}
 	return d
 }
@@ -79,7 +79,7 @@ func (d *Demo) Run(ctx context.Context, hold bool) *Result {
 	if err != nil {
 		seen.err = d.explain(limited, err)
 	}
-	seen.janitorRuns = d.site.janitorRuns(ctx)
+	seen.janitorRuns = d.deployment.janitorRuns(ctx)
 	if !hold || !d.up || ctx.Err() != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
@@ -100,17 +100,17 @@ func (d *Demo) explain(ctx context.Context, err error) error {
 	cause := context.Cause(ctx)
 	switch {
 	case cause == nil:
-		return fmt.Errorf("%s: %w", d.doing, err)
+		return fmt.Errorf("%s: %w", d.activity, err)
 	case errors.Is(err, cause) || errors.Is(err, ctx.Err()):
-		return fmt.Errorf("%w while %s", cause, d.doing)
+		return fmt.Errorf("%w while %s", cause, d.activity)
 	}
-	return fmt.Errorf("%w while %s: %w", cause, d.doing, err)
+	return fmt.Errorf("%w while %s: %w", cause, d.activity, err)
 }
 
 // step announces the next step.
 func (d *Demo) step(text string, args ...any) {
-	d.doing = fmt.Sprintf(text, args...)
-	d.report.Step(d.doing)
+	d.activity = fmt.Sprintf(text, args...)
+	d.report.Step(d.activity)
 }
 
 // run runs the steps of the demo. It records its observations in seen, even if it fails.
@@ -121,32 +121,32 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	}
 	d.step("starting %d nodes, %d vbuckets, %d %s", d.opts.Nodes, d.opts.VBuckets, d.opts.Replicas, copies)
 	for _, name := range d.opts.nodeNames()[:d.opts.Nodes] {
-		if err := d.site.start(ctx, name); err != nil {
+		if err := d.deployment.start(ctx, name); err != nil {
 			return err
 		}
 	}
-	if s, ok := d.site.(*multiProcess); ok && d.opts.Managers > 1 {
-		if err := d.startEtcd(ctx, s.processes); err != nil {
+	if mp, ok := d.deployment.(*multiProcess); ok && d.opts.Managers > 1 {
+		if err := d.startEtcd(ctx, mp.processes); err != nil {
 			return err
 		}
 		d.step("starting %d managers", d.opts.Managers)
 	}
-	if err := d.site.open(ctx); err != nil {
+	if err := d.deployment.open(ctx); err != nil {
 		return err
 	}
 	d.up = true
 	d.showPage()
-	d.eventLog = readLog(ctx, d.site.events)
+	d.eventLog = readLog(ctx, d.deployment.events)
 	defer d.recordEventLog(ctx, seen)
-	if err := d.site.createBucket(ctx, rebalance.BucketConfig{
+	if err := d.deployment.createBucket(ctx, rebalance.BucketConfig{
 		Name: bucket, VBuckets: d.opts.VBuckets, Replicas: d.opts.Replicas, QuotaBytes: d.opts.quota(),
 	}); err != nil {
 		return err
 	}
 
 	d.connectClients()
-	d.doing = "loading documents"
-	task := d.report.Begin(d.doing, d.opts.Docs)
+	d.activity = "loading documents"
+	task := d.report.Begin(d.activity, d.opts.Docs)
 	err := workload.Load(ctx, d.clients, d.corpus, task.Set)
 	task.End()
 	if err != nil {
@@ -156,8 +156,8 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 	if err := d.rebalanceUnderLoad(ctx, seen); err != nil {
 		return err
 	}
-	if s, ok := d.site.(*multiProcess); ok && d.opts.Fault == KillNode {
-		if err := d.killNode(ctx, seen, s); err != nil {
+	if mp, ok := d.deployment.(*multiProcess); ok && d.opts.Fault == KillNode {
+		if err := d.killNode(ctx, seen, mp); err != nil {
 			return err
 		}
 	}
@@ -166,8 +166,8 @@ func (d *Demo) run(ctx context.Context, seen *observations) error {
 
 // showPage prints the link to the page of the manager that leads, if it has one.
 func (d *Demo) showPage() {
-	if s, ok := d.site.(*multiProcess); ok && s.manager.Page != "" {
-		d.report.Step("watch it at " + s.manager.Page)
+	if mp, ok := d.deployment.(*multiProcess); ok && mp.manager.Page != "" {
+		d.report.Step("watch it at " + mp.manager.Page)
 	}
 }
 
@@ -178,7 +178,7 @@ func (d *Demo) rebalanceUnderLoad(ctx context.Context, seen *observations) error
 
 	for _, name := range d.opts.nodeNames()[d.opts.Nodes:] {
 		d.step("adding node %s", name)
-		if err := d.site.start(ctx, name); err != nil {
+		if err := d.deployment.start(ctx, name); err != nil {
 			return err
 		}
 	}
@@ -215,7 +215,7 @@ const bulkClients = 4
 // connectClients connects clients for the bulk work and one per writer.
 func (d *Demo) connectClients() {
 	var seeds []string
-	for _, node := range d.site.nodes() {
+	for _, node := range d.deployment.nodes() {
 		seeds = append(seeds, node.Addr)
 	}
 	for range max(bulkClients, d.opts.Writers) {
@@ -231,7 +231,7 @@ func (d *Demo) Close(ctx context.Context) error {
 		client.Close()
 	}
 	d.clients, d.up = nil, false
-	return errors.Join(d.site.close(ctx), d.removeAcked())
+	return errors.Join(d.deployment.close(ctx), d.removeAcked())
 }
 
 // Reporter shows people the progress of the run. Calls do not overlap.
@@ -250,8 +250,8 @@ type Task interface {
 	End()
 }
 
-// site is the demo's cluster. One implementation runs in this process, the other in separate processes.
-type site interface {
+// deployment is the demo's cluster. One implementation runs in this process, the other in separate processes.
+type deployment interface {
 	// start starts a node; once there is a manager, it adds the node to the cluster.
 	start(ctx context.Context, name string) error
 	// open starts the manager.
@@ -261,7 +261,7 @@ type site interface {
 	rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error)
 	// janitor runs the janitor, and reports whether there was nothing left to do.
 	janitor(ctx context.Context) (clean bool, err error)
-	// janitorRuns is how many times the janitor has run, for whatever reason.
+	// janitorRuns is how many times the janitor has run, for any reason.
 	janitorRuns(ctx context.Context) int
 	chains(ctx context.Context) (vbmap.Map, error)
 	// nodes returns the nodes started so far.

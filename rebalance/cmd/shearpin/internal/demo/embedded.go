@@ -18,8 +18,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// embedded is a cluster in this process.
-type embedded struct {
+// inProcess is a cluster in this process.
+type inProcess struct {
 	opts        Options
 	credentials *kv.Credentials
 	// plan is nil without a fault.
@@ -30,43 +30,43 @@ type embedded struct {
 	cluster *rebalance.Cluster
 }
 
-func (e *embedded) start(ctx context.Context, name string) error {
-	opts := kvnode.Options{Name: name, User: e.credentials.User, Password: e.credentials.Password, Log: e.log}
-	if e.plan != nil {
-		opts.Hooks = e.plan.For(name)
+func (p *inProcess) start(ctx context.Context, name string) error {
+	opts := kvnode.Options{Name: name, User: p.credentials.User, Password: p.credentials.Password, Log: p.log}
+	if p.plan != nil {
+		opts.Hooks = p.plan.For(name)
 	}
 	node, err := kvnode.Start(opts)
 	if err != nil {
 		return fmt.Errorf("node %s: %w", name, err)
 	}
-	e.running = append(e.running, node)
-	if e.cluster == nil {
+	p.running = append(p.running, node)
+	if p.cluster == nil {
 		return nil
 	}
-	return e.cluster.AddNode(ctx, rebalance.Node{Name: name, Addr: node.Addr()})
+	return p.cluster.AddNode(ctx, rebalance.Node{Name: name, Addr: node.Addr()})
 }
 
-func (e *embedded) open(ctx context.Context) (err error) {
+func (p *inProcess) open(ctx context.Context) (err error) {
 	var nodes []rebalance.Node
-	for _, node := range e.running {
+	for _, node := range p.running {
 		nodes = append(nodes, rebalance.Node{Name: node.Name(), Addr: node.Addr()})
 	}
-	e.cluster, err = rebalance.Open(ctx, rebalance.Config{
+	p.cluster, err = rebalance.Open(ctx, rebalance.Config{
 		Nodes:       nodes,
-		Credentials: *e.credentials,
-		Log:         e.log,
-		Limits:      rebalance.Limits{Replication: dcp.Limits{Add: e.opts.AddTimeout}},
-		Seed:        e.opts.Seed,
+		Credentials: *p.credentials,
+		Log:         p.log,
+		Limits:      rebalance.Limits{Replication: dcp.Limits{Add: p.opts.AddTimeout}},
+		Seed:        p.opts.Seed,
 	})
 	return err
 }
 
-func (e *embedded) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
-	return e.cluster.CreateBucket(ctx, config)
+func (p *inProcess) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
+	return p.cluster.CreateBucket(ctx, config)
 }
 
-func (e *embedded) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
-	run, err := e.cluster.Rebalance(ctx, rebalance.Request{Keep: keep})
+func (p *inProcess) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
+	run, err := p.cluster.Rebalance(ctx, rebalance.Request{Keep: keep})
 	if err != nil {
 		return nil, time.Time{}, err
 	}
@@ -103,32 +103,32 @@ func stop(ctx context.Context, run *rebalance.Run) (*rebalance.Report, error) {
 	return report, nil
 }
 
-func (e *embedded) janitor(ctx context.Context) (clean bool, err error) {
-	report, err := e.cluster.Janitor(ctx)
+func (p *inProcess) janitor(ctx context.Context) (clean bool, err error) {
+	report, err := p.cluster.Janitor(ctx)
 	return err == nil && report.Problem() == nil && report.Fixes() == 0, err
 }
 
-func (e *embedded) janitorRuns(context.Context) int {
-	if e.cluster == nil {
+func (p *inProcess) janitorRuns(context.Context) int {
+	if p.cluster == nil {
 		return 0
 	}
-	return e.cluster.JanitorRuns()
+	return p.cluster.JanitorRuns()
 }
 
-func (e *embedded) chains(ctx context.Context) (vbmap.Map, error) { return e.cluster.Map(ctx, bucket) }
+func (p *inProcess) chains(ctx context.Context) (vbmap.Map, error) { return p.cluster.Map(ctx, bucket) }
 
-func (e *embedded) nodes() []workload.Node {
+func (p *inProcess) nodes() []workload.Node {
 	var nodes []workload.Node
-	for _, node := range e.running {
+	for _, node := range p.running {
 		nodes = append(nodes, workload.Node{Name: node.Name(), Addr: node.Addr()})
 	}
 	return nodes
 }
 
-func (e *embedded) events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
-	log := e.cluster.FollowEventLog(ctx, since)
+func (p *inProcess) events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
+	log := p.cluster.FollowEventLog(ctx, since)
 	if !follow {
-		events, _ := e.cluster.EventLog(ctx, since) // it fails only if ctx has ended
+		events, _ := p.cluster.EventLog(ctx, since) // it fails only if ctx has ended
 		log = slices.Values(events)
 	}
 	return func(yield func(rebalance.LoggedEvent, error) bool) {
@@ -140,15 +140,15 @@ func (e *embedded) events(ctx context.Context, since uint64, follow bool) iter.S
 	}
 }
 
-func (e *embedded) close(ctx context.Context) error {
+func (p *inProcess) close(ctx context.Context) error {
 	var errs []error
-	if e.cluster != nil {
-		errs = append(errs, e.cluster.Close(ctx))
-		e.cluster = nil
+	if p.cluster != nil {
+		errs = append(errs, p.cluster.Close(ctx))
+		p.cluster = nil
 	}
-	for _, node := range e.running {
+	for _, node := range p.running {
 		errs = append(errs, node.Close())
 	}
-	e.running = nil
+	p.running = nil
 	return errors.Join(errs...)
 }

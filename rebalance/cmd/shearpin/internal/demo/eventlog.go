@@ -11,7 +11,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance"
 )
 
-// events yields the manager's event log after a given event. With follow it goes on with new events until ctx ends.
+// events yields the manager's event log after a given event. With follow it continues with new events until ctx ends.
 type events func(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error]
 
 // maxExits bounds the recorded exits; only the first matter.

@@ -106,8 +106,8 @@ func refused(r fault.Record) []string {
 	return []string{refusal.Error()}
 }
 
-// lacks returns the first text that is not among the causes, or "".
-func lacks(causes, texts []string) string {
+// firstMissing returns the first text that is not among the causes, or "".
+func firstMissing(causes, texts []string) string {
 	chain := strings.Join(causes, ": ")
 	for _, text := range texts {
 		if !strings.Contains(chain, text) {
@@ -166,7 +166,7 @@ func (o *observations) mustRebalance(want expectation, must func(bool, string, .
 	}
 	must(o.abort != nil, "fault %s: the time of its detection is unknown", o.opts.Fault)
 	causes := o.reports[0].Cause
-	lacking := lacks(causes, want.cause(*o.fault))
+	lacking := firstMissing(causes, want.cause(*o.fault))
 	must(lacking == "", "rebalance 1: its cause does not say %q%s", lacking, because(causes))
 }
 
@@ -219,7 +219,7 @@ func (o *observations) mustExit(want expectation, must func(bool, string, ...any
 	e := o.exits[0]
 	must(e.role == want.firstExit && e.link.Producer == o.fault.Producer && e.link.Consumer == o.fault.Consumer,
 		"first process to exit: expected the %s connection of %s→%s, got %v", want.firstExit, o.fault.Producer, o.fault.Consumer, e)
-	lacking := lacks(e.cause, want.cause(*o.fault))
+	lacking := firstMissing(e.cause, want.cause(*o.fault))
 	must(lacking == "", "first process to exit: its reason does not say %q: %v", lacking, e)
 }
 
@@ -238,9 +238,9 @@ func (o *observations) mustKeepData(must func(bool, string, ...any)) {
 	}
 }
 
-// mapProblem says what is wrong with the final map, or returns "".
+// mapProblem describes any problem with the final map, or returns "".
 func (o *observations) mapProblem() string {
-	keep := o.opts.kept()
+	keep := o.opts.keptNodes()
 	for vb, chain := range o.chains {
 		for at := range o.opts.Replicas + 1 {
 			switch {

@@ -55,7 +55,7 @@ func (d *Demo) Held(ctx context.Context) (*Held, error) {
 	if !d.up {
 		return nil, ErrNotUp
 	}
-	chains, err := d.site.chains(ctx)
+	chains, err := d.deployment.chains(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -71,10 +71,10 @@ func (d *Demo) Held(ctx context.Context) (*Held, error) {
 		User: d.credentials.User, Password: d.credentials.Password,
 		Bucket: bucket, Map: chains, Acked: d.acked,
 	}
-	if s, ok := d.site.(*multiProcess); ok {
-		held.Control, held.Page = s.manager.Socket, s.manager.Page
+	if mp, ok := d.deployment.(*multiProcess); ok {
+		held.Control, held.Page = mp.manager.Socket, mp.manager.Page
 	}
-	for _, node := range d.site.nodes() {
+	for _, node := range d.deployment.nodes() {
 		held.Nodes = append(held.Nodes, HeldNode(node))
 	}
 	return held, nil

@@ -39,10 +39,10 @@ type Healing struct {
 }
 
 // killNode kills and restarts a node, and waits until it has its vbuckets again.
-func (d *Demo) killNode(ctx context.Context, seen *observations, s *multiProcess) error {
+func (d *Demo) killNode(ctx context.Context, seen *observations, mp *multiProcess) error {
 	d.step("turning automatic failover on: after %v, a rebuild %v later, and add-back after %v",
 		healing.After.Duration(), healing.RebuildAfter.Duration(), healing.AddBackAfter.Duration())
-	if _, err := s.client.SetAutoFailover(ctx, healing); err != nil {
+	if _, err := mp.client.SetAutoFailover(ctx, healing); err != nil {
 		return err
 	}
 	var journal workload.Journal
@@ -51,7 +51,7 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *multiProcess
 	if err := journal.Sweep(ctx, d.clients[1], true); err != nil { // ensures that every replica has all earlier writes
 		return err
 	}
-	victim := s.victim()
+	victim := mp.victim()
 	h := &Healing{Node: victim.Member.Name}
 	d.step("killing the engine of %s under plain and durable writes", h.Node)
 	killed := time.Now()
@@ -67,14 +67,14 @@ func (d *Demo) killNode(ctx context.Context, seen *observations, s *multiProcess
 	if err := sweeps.Wait(); err != nil {
 		return err
 	}
-	if _, err := awaitHealing(ctx, s, func(is *rebalance.AutoFailover) bool { return is.Rebuild == nil }); err != nil {
+	if _, err := awaitHealing(ctx, mp, func(auto *rebalance.AutoFailover) bool { return auto.Rebuild == nil }); err != nil {
 		return err
 	}
 	d.step("the replicas have been rebuilt; starting the engine of %s again", h.Node)
-	if err := s.processes.StartEngine(ctx, victim); err != nil {
+	if err := mp.processes.StartEngine(ctx, victim); err != nil {
 		return err
 	}
-	story, err := awaitHealing(ctx, s, func(is *rebalance.AutoFailover) bool { return is.Count == 0 })
+	story, err := awaitHealing(ctx, mp, func(auto *rebalance.AutoFailover) bool { return auto.Count == 0 })
 	if err != nil {
 		return err
 	}
@@ -108,9 +108,9 @@ func (h *Healing) count(all, lost []workload.Entry, killed time.Time) {
 }
 
 // awaitHealing waits until reached is true for the state of automatic failover, and returns the timeline so far.
-func awaitHealing(ctx context.Context, s *multiProcess, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
+func awaitHealing(ctx context.Context, mp *multiProcess, reached func(*rebalance.AutoFailover) bool) (cluster.Incident, error) {
 	for {
-		status, err := s.client.Status(ctx)
+		status, err := mp.client.Status(ctx)
 		if err != nil {
 			return cluster.Incident{}, err
 		}

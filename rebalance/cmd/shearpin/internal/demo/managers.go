@@ -25,8 +25,8 @@ const etcdSource = "rebalance/cmd/shearpin/etcd"
 var errNoEtcd = errors.New("several managers need etcd: run the demo in a checkout of Shearpin, or name the program with --etcd PATH")
 
 // startEtcd starts an etcd with one member. Without --etcd it is built first.
-func (d *Demo) startEtcd(ctx context.Context, site *processes.Site) error {
-	d.doing = "starting etcd"
+func (d *Demo) startEtcd(ctx context.Context, deployment *processes.Cluster) error {
+	d.activity = "starting etcd"
 	program := d.opts.Etcd
 	if program == "" {
 		source, err := findSource()
@@ -34,7 +34,7 @@ func (d *Demo) startEtcd(ctx context.Context, site *processes.Site) error {
 			return err
 		}
 		d.step("building etcd from %s, which takes a few minutes the first time", etcdSource)
-		program = filepath.Join(site.Dir(), "etcd")
+		program = filepath.Join(deployment.Dir(), "etcd")
 		build := exec.CommandContext(ctx, "go", "build", "-o", program, ".") //nolint:gosec // into our own folder
 		build.Dir = source
 		if fields, err := build.CombinedOutput(); err != nil {
@@ -45,7 +45,7 @@ func (d *Demo) startEtcd(ctx context.Context, site *processes.Site) error {
 	if err != nil {
 		return err
 	}
-	return site.StartEtcd(ctx, program, 1)
+	return deployment.StartEtcd(ctx, program, 1)
 }
 
 // findSource looks for the source of etcd's server in the checkout that we are in.
@@ -66,33 +66,33 @@ func findSource() (string, error) {
 }
 
 // startManagers starts several managers, one of which becomes the leader.
-func (s *multiProcess) startManagers(ctx context.Context) error {
-	for i := range s.opts.Managers {
-		manager, err := s.processes.StartManager(ctx, fmt.Sprintf("m%d", i), processes.InEtcd)
+func (mp *multiProcess) startManagers(ctx context.Context) error {
+	for i := range mp.opts.Managers {
+		manager, err := mp.processes.StartManager(ctx, fmt.Sprintf("m%d", i), processes.InEtcd)
 		if err != nil {
 			return err
 		}
-		s.managers = append(s.managers, manager)
+		mp.managers = append(mp.managers, manager)
 	}
-	return s.awaitLeader(ctx)
+	return mp.awaitLeader(ctx)
 }
 
 // killLeader kills the leader, and waits until another manager leads.
-func (s *multiProcess) killLeader(ctx context.Context) error {
-	s.manager.Kill()
-	s.client.Close()
-	return s.awaitLeader(ctx)
+func (mp *multiProcess) killLeader(ctx context.Context) error {
+	mp.manager.Kill()
+	mp.client.Close()
+	return mp.awaitLeader(ctx)
 }
 
 // awaitLeader finds the leader, which is the only manager that accepts commands.
-func (s *multiProcess) awaitLeader(ctx context.Context) error {
+func (mp *multiProcess) awaitLeader(ctx context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, electionTimeout, fmt.Errorf("no manager led within %v", electionTimeout))
 	defer cancel()
 	for {
-		for _, m := range s.managers {
+		for _, m := range mp.managers {
 			api := m.Client()
 			if _, err := api.Throttle(ctx); err == nil {
-				s.manager, s.client = m, api
+				mp.manager, mp.client = m, api
 				return nil
 			}
 			api.Close()

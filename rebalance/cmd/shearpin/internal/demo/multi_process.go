@@ -32,7 +32,7 @@ type multiProcess struct {
 	hooks *hooks.Server
 	trace *slog.Logger
 
-	processes *processes.Site
+	processes *processes.Cluster
 	// manager is the leader. managers lists all managers, if there are several.
 	manager  *processes.Manager
 	managers []*processes.Manager
@@ -42,87 +42,87 @@ type multiProcess struct {
 }
 
 // prepare makes the folder of the processes.
-func (s *multiProcess) prepare(ctx context.Context) (err error) {
+func (mp *multiProcess) prepare(ctx context.Context) (err error) {
 	options := processes.Options{
-		Agents: true, Page: s.opts.Page, Credentials: s.credentials, Debug: s.trace.Enabled(ctx, slog.LevelDebug),
+		Agents: true, Page: mp.opts.Page, Credentials: mp.credentials, Debug: mp.trace.Enabled(ctx, slog.LevelDebug),
 		Manager: map[string]any{
-			"seed": s.opts.Seed, "limits": map[string]any{"replication": map[string]any{"add": s.opts.AddTimeout.String()}},
+			"seed": mp.opts.Seed, "limits": map[string]any{"replication": map[string]any{"add": mp.opts.AddTimeout.String()}},
 		},
 	}
-	if s.opts.Page {
-		options.Manager["throttle"] = map[string]any{"bytes_per_second": s.opts.watchableRate()}
+	if mp.opts.Page {
+		options.Manager["throttle"] = map[string]any{"bytes_per_second": mp.opts.watchableRate()}
 	}
 	const socket = "hooks.sock"
-	if s.plan != nil {
+	if mp.plan != nil {
 		options.Engine = []string{"--hooks", socket}
 	}
-	if s.processes, err = processes.New(options); err != nil || s.plan == nil {
+	if mp.processes, err = processes.New(options); err != nil || mp.plan == nil {
 		return err
 	}
-	s.hooks, err = hooks.Serve(ctx, filepath.Join(s.processes.Dir(), socket), s.plan.For)
+	mp.hooks, err = hooks.Serve(ctx, filepath.Join(mp.processes.Dir(), socket), mp.plan.For)
 	return err
 }
 
-func (s *multiProcess) start(ctx context.Context, name string) error {
-	if s.processes == nil {
-		if err := s.prepare(ctx); err != nil {
+func (mp *multiProcess) start(ctx context.Context, name string) error {
+	if mp.processes == nil {
+		if err := mp.prepare(ctx); err != nil {
 			return err
 		}
 	}
-	node, err := s.processes.StartNode(ctx, name)
-	if err != nil || s.manager == nil {
+	node, err := mp.processes.StartNode(ctx, name)
+	if err != nil || mp.manager == nil {
 		return err
 	}
-	if _, err = s.client.AddNode(ctx, node.Member); err != nil || !s.opts.Page || s.managers != nil {
+	if _, err = mp.client.AddNode(ctx, node.Member); err != nil || !mp.opts.Page || mp.managers != nil {
 		return err
 	}
 	// Otherwise the page would ask for the node to be added to the file.
-	if _, err = s.processes.ConfigureManager(s.manager.Name, processes.DefaultStore); err == nil {
-		_, err = s.client.Reload(ctx)
+	if _, err = mp.processes.ConfigureManager(mp.manager.Name, processes.DefaultStore); err == nil {
+		_, err = mp.client.Reload(ctx)
 	}
 	return err
 }
 
-func (s *multiProcess) open(ctx context.Context) (err error) {
-	if s.opts.Managers > 1 {
-		return s.startManagers(ctx)
+func (mp *multiProcess) open(ctx context.Context) (err error) {
+	if mp.opts.Managers > 1 {
+		return mp.startManagers(ctx)
 	}
-	if s.manager, err = s.processes.StartManager(ctx, "manager", processes.DefaultStore); err == nil {
-		s.client = s.manager.Client()
+	if mp.manager, err = mp.processes.StartManager(ctx, "manager", processes.DefaultStore); err == nil {
+		mp.client = mp.manager.Client()
 	}
 	return err
 }
 
-func (s *multiProcess) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
-	_, err := s.client.CreateBucket(ctx, client.Bucket{
+func (mp *multiProcess) createBucket(ctx context.Context, config rebalance.BucketConfig) error {
+	_, err := mp.client.CreateBucket(ctx, client.Bucket{
 		Name: config.Name, VBuckets: config.VBuckets, Replicas: &config.Replicas, QuotaBytes: config.QuotaBytes,
 	})
 	return err
 }
 
 // begin starts a rebalance.
-func (s *multiProcess) begin(ctx context.Context, keep []string) (id string, err error) {
-	started, err := s.client.Rebalance(ctx, client.RebalanceRequest{Keep: keep})
+func (mp *multiProcess) begin(ctx context.Context, keep []string) (id string, err error) {
+	started, err := mp.client.Rebalance(ctx, client.RebalanceRequest{Keep: keep})
 	return started.ID, err
 }
 
-func (s *multiProcess) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
-	id, err := s.begin(ctx, keep)
+func (mp *multiProcess) rebalance(ctx context.Context, keep []string, progressed func(rebalance.Progress)) (*rebalance.Report, time.Time, error) {
+	id, err := mp.begin(ctx, keep)
 	if err != nil {
 		return nil, time.Time{}, err
 	}
-	report, err := s.follow(ctx, id, progressed)
+	report, err := mp.follow(ctx, id, progressed)
 	if err != nil && ctx.Err() != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
-		report, err = s.client.Stop(ctx, id)
+		report, err = mp.client.Stop(ctx, id)
 	}
 	return report, time.Now(), err
 }
 
 // follow shows the progress of a rebalance until it is reported.
-func (s *multiProcess) follow(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
-	for update, err := range s.client.Follow(ctx, id) {
+func (mp *multiProcess) follow(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
+	for update, err := range mp.client.Follow(ctx, id) {
 		switch {
 		case err != nil:
 			return nil, err
@@ -137,69 +137,69 @@ func (s *multiProcess) follow(ctx context.Context, id string, progressed func(re
 	return nil, context.Cause(ctx)
 }
 
-func (s *multiProcess) janitor(ctx context.Context) (clean bool, err error) {
-	report, err := s.client.Janitor(ctx)
+func (mp *multiProcess) janitor(ctx context.Context) (clean bool, err error) {
+	report, err := mp.client.Janitor(ctx)
 	return err == nil && len(report.Problems) == 0 && report.Fixes() == 0, err
 }
 
-func (s *multiProcess) janitorRuns(ctx context.Context) int {
-	if s.client == nil {
+func (mp *multiProcess) janitorRuns(ctx context.Context) int {
+	if mp.client == nil {
 		return 0
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	var metrics strings.Builder
-	if err := s.client.Metrics(ctx, &metrics); err != nil {
+	if err := mp.client.Metrics(ctx, &metrics); err != nil {
 		return 0
 	}
 	return processes.Sum(metrics.String(), "shearpin_janitor_runs_total")
 }
 
-func (s *multiProcess) chains(ctx context.Context) (vbmap.Map, error) {
-	return s.client.Map(ctx, bucket)
+func (mp *multiProcess) chains(ctx context.Context) (vbmap.Map, error) {
+	return mp.client.Map(ctx, bucket)
 }
 
-func (s *multiProcess) nodes() []workload.Node {
+func (mp *multiProcess) nodes() []workload.Node {
 	var nodes []workload.Node
-	if s.processes == nil {
+	if mp.processes == nil {
 		return nil
 	}
-	for _, node := range s.processes.Nodes() {
+	for _, node := range mp.processes.Nodes() {
 		nodes = append(nodes, workload.Node{Name: node.Member.Name, Addr: node.Member.Addr})
 	}
 	return nodes
 }
 
-func (s *multiProcess) events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
-	return s.client.Events(ctx, since, follow)
+func (mp *multiProcess) events(ctx context.Context, since uint64, follow bool) iter.Seq2[rebalance.LoggedEvent, error] {
+	return mp.client.Events(ctx, since, follow)
 }
 
-func (s *multiProcess) close(ctx context.Context) error {
+func (mp *multiProcess) close(ctx context.Context) error {
 	var errs []error
-	if s.client != nil {
-		s.client.Close()
-		errs = append(errs, s.manager.Stop(ctx))
-		s.client = nil
+	if mp.client != nil {
+		mp.client.Close()
+		errs = append(errs, mp.manager.Stop(ctx))
+		mp.client = nil
 	}
-	if s.hooks != nil {
-		errs = append(errs, s.hooks.Close())
-		s.hooks = nil
+	if mp.hooks != nil {
+		errs = append(errs, mp.hooks.Close())
+		mp.hooks = nil
 	}
-	if s.processes != nil {
-		s.collect(ctx)
-		errs = append(errs, s.processes.Close())
-		s.processes = nil
+	if mp.processes != nil {
+		mp.collect(ctx)
+		errs = append(errs, mp.processes.Close())
+		mp.processes = nil
 	}
 	return errors.Join(errs...)
 }
 
 // collect copies the processes' logs into the trace. It uses the lowest level, so that old warnings aren't printed after the run.
-func (s *multiProcess) collect(ctx context.Context) {
-	handler := s.trace.Handler()
+func (mp *multiProcess) collect(ctx context.Context) {
+	handler := mp.trace.Handler()
 	if !handler.Enabled(ctx, slog.LevelDebug) {
 		return
 	}
-	for process, line := range s.processes.Logs() {
+	for process, line := range mp.processes.Logs() {
 		_ = handler.Handle(ctx, record(process.Name, line)) // the trace reports its own write errors
 	}
 }

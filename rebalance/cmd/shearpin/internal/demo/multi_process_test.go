@@ -21,9 +21,9 @@ func TestLogsOfProcessesAreTraced(t *testing.T) {
 		`time=2026-12-20T13:36:45.500Z level=INFO msg=started`: "2026-12-20T13:36:45.5Z time=2026-12-20T13:36:45.500Z level=INFO msg=started process=n0",
 	} {
 		r := record("n0", []byte(line))
-		said := r.Time.UTC().Format(time.RFC3339Nano) + " " + r.Message
-		r.Attrs(func(a slog.Attr) bool { said += " " + a.String(); return true })
-		assert.Equal(t, want, said)
+		output := r.Time.UTC().Format(time.RFC3339Nano) + " " + r.Message
+		r.Attrs(func(a slog.Attr) bool { output += " " + a.String(); return true })
+		assert.Equal(t, want, output)
 	}
 	assert.Equal(t, "panic: x", func() string { r := record("n0", []byte("panic: x")); return r.Message }())
 }

@@ -95,7 +95,7 @@ func isManagerFault(name string) bool {
 func (o *Options) Check() error {
 	found := o.ranges()
 	if len(found) == 0 {
-		found = o.combinations()
+		found = o.checkCombinations()
 	}
 	if len(found) == 0 {
 		return nil
@@ -133,8 +133,8 @@ func checkRange[T int | time.Duration](flag string, value, low, high T) FlagErro
 	return nil
 }
 
-// combinations checks combinations of flags. Each flag must already be in its range.
-func (o *Options) combinations() FlagErrors {
+// checkCombinations checks combinations of flags. Each flag must already be in its range.
+func (o *Options) checkCombinations() FlagErrors {
 	var found FlagErrors
 	never := func(wrong bool, flag string, value any, why string, args ...any) {
 		if wrong {
@@ -184,8 +184,8 @@ func (o *Options) nodeNames() []string {
 	return names
 }
 
-// kept returns the nodes that hold data after the rebalance. The last Remove of the initial nodes are left out.
-func (o *Options) kept() []string {
+// keptNodes returns the nodes that hold data after the rebalance. The last Remove of the initial nodes are left out.
+func (o *Options) keptNodes() []string {
 	return slices.Delete(o.nodeNames(), o.Nodes-o.Remove, o.Nodes)
 }
 
@@ -201,7 +201,7 @@ func (o *Options) quota() int64 {
 
 // watchableRate is the traffic, in bytes per second, at which the rebalance takes about a minute.
 func (o *Options) watchableRate() int64 {
-	const seconds, besideValue = 60, 80
+	const seconds, overhead = 60, 80
 	copies := int64(o.Docs) * int64(o.Replicas+1) * int64(max(o.Add, o.Remove)) / int64(max(o.Nodes, o.Nodes+o.Add-o.Remove))
-	return max(copies*int64(o.ValueSize+besideValue)/seconds, 16<<10)
+	return max(copies*int64(o.ValueSize+overhead)/seconds, 16<<10)
 }

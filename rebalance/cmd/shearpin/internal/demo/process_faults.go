@@ -54,67 +54,67 @@ type replacement struct {
 }
 
 // replaceManager begins a rebalance, replaces the manager in the middle of it, and waits until the second one has finished it.
-func (d *Demo) replaceManager(ctx context.Context, seen *observations, s *multiProcess) error {
-	id, at, err := d.rebalanceUntilFault(ctx, s)
+func (d *Demo) replaceManager(ctx context.Context, seen *observations, mp *multiProcess) error {
+	id, at, err := d.rebalanceUntilFault(ctx, mp)
 	if err != nil {
 		return err
 	}
-	led, lost := s.manager.Name, time.Now()
+	led, lost := mp.manager.Name, time.Now()
 	if d.opts.Fault == KillLeader {
 		d.step("%s after %d of %d moves, %s led", d.opts.Fault, at.MovesDone, at.MovesPlanned, led)
-		err = s.killLeader(ctx)
+		err = mp.killLeader(ctx)
 	} else {
 		d.step("%s after %d of %d moves, starting a second manager", d.opts.Fault, at.MovesDone, at.MovesPlanned)
-		err = s.startSuccessor(ctx, d.opts.Fault == FreezeManager)
+		err = mp.startSuccessor(ctx, d.opts.Fault == FreezeManager)
 	}
 	if err != nil {
 		return err
 	}
-	seen.replaced = &replacement{leaders: []string{led, s.manager.Name}, leaderless: time.Since(lost)}
+	seen.replaced = &replacement{leaders: []string{led, mp.manager.Name}, leaderless: time.Since(lost)}
 	if d.opts.Fault == KillLeader {
-		d.step("%s leads, after %.1f s without a leader", s.manager.Name, seen.replaced.leaderless.Seconds())
+		d.step("%s leads, after %.1f s without a leader", mp.manager.Name, seen.replaced.leaderless.Seconds())
 	}
 	d.eventLog.next(ctx)
 	d.showPage()
 
 	moves := d.moves("rebalance goes on")
-	second, err := s.followResumed(ctx, id, func(p rebalance.Progress) {
+	second, err := mp.followResumed(ctx, id, func(p rebalance.Progress) {
 		moves.show(p)
 		if p.MovesDone > 0 {
-			s.thaw()
+			mp.thaw()
 		}
 	})
 	moves.end()
 	if err != nil {
 		return err
 	}
-	first, err := s.client.Report(ctx, id)
+	first, err := mp.client.Report(ctx, id)
 	if err != nil {
 		return err
 	}
 	seen.reports = append(seen.reports, first, second)
 	seen.replaced.gap = second.Started.Sub(lost)
-	if s.frozen != nil {
+	if mp.frozen != nil {
 		d.step("waiting for the first manager to notice")
-		seen.replaced.steppedDown = s.awaitStepDown(ctx)
+		seen.replaced.steppedDown = mp.awaitStepDown(ctx)
 	}
-	seen.replaced.restarts, err = s.processes.Restarts(ctx)
+	seen.replaced.restarts, err = mp.processes.Restarts(ctx)
 	return err
 }
 
 // killAgent begins a rebalance, kills the agent of one of its nodes in the middle of it, and returns when the rebalance was reported.
-func (d *Demo) killAgent(ctx context.Context, seen *observations, s *multiProcess) error {
-	id, at, err := d.rebalanceUntilFault(ctx, s)
+func (d *Demo) killAgent(ctx context.Context, seen *observations, mp *multiProcess) error {
+	id, at, err := d.rebalanceUntilFault(ctx, mp)
 	if err != nil {
 		return err
 	}
-	node := s.victim()
+	node := mp.victim()
 	d.step("%s of %s after %d of %d moves, starting it again", d.opts.Fault, node.Member.Name, at.MovesDone, at.MovesPlanned)
 	seen.fault = &fault.Record{Kind: lostAgent, Consumer: node.Member.Name, At: time.Now()}
 	node.Agent.Kill()
 	started := make(chan error, 1)
-	go func() { started <- s.processes.StartAgent(ctx, node) }()
-	report, err := s.follow(ctx, id, func(rebalance.Progress) {})
+	go func() { started <- mp.processes.StartAgent(ctx, node) }()
+	report, err := mp.follow(ctx, id, func(rebalance.Progress) {})
 	seen.reported = time.Now()
 	if err = errors.Join(err, <-started); err == nil {
 		seen.reports = append(seen.reports, report)
@@ -123,28 +123,28 @@ func (d *Demo) killAgent(ctx context.Context, seen *observations, s *multiProces
 }
 
 // victim returns the node that a fault hits: the last of those that hold data after the rebalance.
-func (s *multiProcess) victim() *processes.Node {
-	kept, nodes := s.opts.kept(), s.processes.Nodes()
+func (mp *multiProcess) victim() *processes.Node {
+	kept, nodes := mp.opts.keptNodes(), mp.processes.Nodes()
 	return nodes[slices.IndexFunc(nodes, func(n *processes.Node) bool { return n.Member.Name == kept[len(kept)-1] })]
 }
 
 // rebalanceUntilFault begins a rebalance, and returns in the middle of it.
-func (d *Demo) rebalanceUntilFault(ctx context.Context, s *multiProcess) (id string, at rebalance.Progress, err error) {
-	d.step("rebalancing to %s", advice.And(d.opts.kept()))
-	if id, err = s.begin(ctx, d.opts.kept()); err != nil {
+func (d *Demo) rebalanceUntilFault(ctx context.Context, mp *multiProcess) (id string, at rebalance.Progress, err error) {
+	d.step("rebalancing to %s", advice.And(d.opts.keptNodes()))
+	if id, err = mp.begin(ctx, d.opts.keptNodes()); err != nil {
 		return "", at, err
 	}
 	moves := d.moves("rebalance")
 	defer moves.end()
-	at, err = s.followUntil(ctx, id, rand.New(rand.NewPCG(d.opts.Seed, 0)).Float64()*maxFaultFraction, moves.show)
+	at, err = mp.followUntil(ctx, id, rand.New(rand.NewPCG(d.opts.Seed, 0)).Float64()*maxFaultFraction, moves.show)
 	return id, at, err
 }
 
 // followUntil shows the progress of a rebalance until this share of its moves are done.
-func (s *multiProcess) followUntil(ctx context.Context, id string, share float64, progressed func(rebalance.Progress)) (at rebalance.Progress, err error) {
+func (mp *multiProcess) followUntil(ctx context.Context, id string, share float64, progressed func(rebalance.Progress)) (at rebalance.Progress, err error) {
 	following, stop := context.WithCancel(ctx)
 	defer stop()
-	report, err := s.follow(following, id, func(p rebalance.Progress) {
+	report, err := mp.follow(following, id, func(p rebalance.Progress) {
 		if following.Err() != nil {
 			return
 		}
@@ -163,45 +163,45 @@ func (s *multiProcess) followUntil(ctx context.Context, id string, share float64
 }
 
 // startSuccessor replaces the manager. A frozen manager still holds the store's lock, so the next one gets a copy.
-func (s *multiProcess) startSuccessor(ctx context.Context, freeze bool) error {
+func (mp *multiProcess) startSuccessor(ctx context.Context, freeze bool) error {
 	store := processes.DefaultStore
 	if freeze {
-		s.frozen = s.manager
-		if err := s.frozen.Freeze(); err != nil {
+		mp.frozen = mp.manager
+		if err := mp.frozen.Freeze(); err != nil {
 			return err
 		}
 		store = "copy.db"
-		content, err := os.ReadFile(filepath.Join(s.processes.Dir(), processes.DefaultStore))
+		content, err := os.ReadFile(filepath.Join(mp.processes.Dir(), processes.DefaultStore))
 		if err != nil {
 			return err
 		}
-		if err := os.WriteFile(filepath.Join(s.processes.Dir(), store), content, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(mp.processes.Dir(), store), content, 0o600); err != nil {
 			return err
 		}
 	} else {
-		s.manager.Kill()
+		mp.manager.Kill()
 	}
-	second, err := s.processes.StartManager(ctx, "second", store)
+	second, err := mp.processes.StartManager(ctx, "second", store)
 	if err != nil {
 		return err
 	}
-	s.client.Close()
-	s.manager, s.client = second, second.Client()
+	mp.client.Close()
+	mp.manager, mp.client = second, second.Client()
 	return nil
 }
 
 // thaw resumes a frozen manager.
-func (s *multiProcess) thaw() {
-	if s.frozen != nil {
-		_ = s.frozen.Thaw() // can't fail: the process exists until awaitStepDown has waited for it
+func (mp *multiProcess) thaw() {
+	if mp.frozen != nil {
+		_ = mp.frozen.Thaw() // can't fail: the process exists until awaitStepDown has waited for it
 	}
 }
 
 // awaitStepDown wakes the frozen manager, and reports whether it has ended by itself.
-func (s *multiProcess) awaitStepDown(ctx context.Context) bool {
-	s.thaw()
+func (mp *multiProcess) awaitStepDown(ctx context.Context) bool {
+	mp.thaw()
 	select {
-	case <-s.frozen.Ended():
+	case <-mp.frozen.Ended():
 		return true
 	case <-time.After(stepDownTimeout):
 	case <-ctx.Done():
@@ -210,7 +210,7 @@ func (s *multiProcess) awaitStepDown(ctx context.Context) bool {
 }
 
 // followResumed shows the progress of the rebalance that resumes an interrupted one, and returns its report.
-func (s *multiProcess) followResumed(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
+func (mp *multiProcess) followResumed(ctx context.Context, id string, progressed func(rebalance.Progress)) (*rebalance.Report, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	late := time.AfterFunc(resumeTimeout, func() {
@@ -218,7 +218,7 @@ func (s *multiProcess) followResumed(ctx context.Context, id string, progressed 
 	})
 	defer late.Stop()
 	for {
-		report, err := s.follow(ctx, client.Current, func(p rebalance.Progress) {
+		report, err := mp.follow(ctx, client.Current, func(p rebalance.Progress) {
 			late.Stop()
 			progressed(p)
 		})
@@ -228,7 +228,7 @@ func (s *multiProcess) followResumed(ctx context.Context, id string, progressed 
 		if problem, ok := errors.AsType[*client.Problem](err); !ok || problem.Code != client.CodeNoRebalance {
 			return nil, err
 		}
-		reports, err := s.client.Reports(ctx) // the rebalance may have finished between two polls
+		reports, err := mp.client.Reports(ctx) // the rebalance may have finished between two polls
 		if err != nil {
 			return nil, err
 		}

@@ -22,16 +22,16 @@ const (
 
 // rebalances runs the first rebalance and, if it failed as expected, the repair and the second one.
 func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
-	s, _ := d.site.(*multiProcess)
+	mp, _ := d.deployment.(*multiProcess)
 	if d.opts.Fault == KillAgent || isManagerFault(d.opts.Fault) {
-		referee := workload.StartReferee(ctx, s.nodes(), *d.credentials, bucket)
+		referee := workload.StartReferee(ctx, mp.nodes(), *d.credentials, bucket)
 		defer func() { seen.twoActives = referee.Stop(ctx) }()
 	}
 	switch {
 	case isManagerFault(d.opts.Fault):
-		return d.replaceManager(ctx, seen, s)
+		return d.replaceManager(ctx, seen, mp)
 	case d.opts.Fault == KillAgent:
-		if err := d.killAgent(ctx, seen, s); err != nil {
+		if err := d.killAgent(ctx, seen, mp); err != nil {
 			return err
 		}
 	default:
@@ -56,9 +56,9 @@ func (d *Demo) rebalances(ctx context.Context, seen *observations) error {
 // rebalance runs one rebalance and returns when its end was reported. If ctx ends, the rebalance is stopped; its report
 // is kept.
 func (d *Demo) rebalance(ctx context.Context, seen *observations, text string) (reported time.Time, err error) {
-	d.step("rebalancing to %s", advice.And(d.opts.kept()))
+	d.step("rebalancing to %s", advice.And(d.opts.keptNodes()))
 	moves := d.moves(text)
-	report, reported, err := d.site.rebalance(ctx, d.opts.kept(), moves.show)
+	report, reported, err := d.deployment.rebalance(ctx, d.opts.keptNodes(), moves.show)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -134,7 +134,7 @@ func (d *Demo) repair(ctx context.Context) (bool, error) {
 	limit := time.NewTimer(repairTimeout)
 	defer limit.Stop()
 	for {
-		if clean, err := d.site.janitor(ctx); clean || err != nil {
+		if clean, err := d.deployment.janitor(ctx); clean || err != nil {
 			return clean, err
 		}
 		select {
@@ -149,8 +149,8 @@ func (d *Demo) repair(ctx context.Context) (bool, error) {
 
 // verify reads everything back.
 func (d *Demo) verify(ctx context.Context, seen *observations) error {
-	d.doing = "reading documents back"
-	task := d.report.Begin(d.doing, d.opts.Docs)
+	d.activity = "reading documents back"
+	task := d.report.Begin(d.activity, d.opts.Docs)
 	var err error
 	seen.losses, err = workload.VerifyDocuments(ctx, d.clients, d.corpus, task.Set)
 	task.End()
@@ -159,7 +159,7 @@ func (d *Demo) verify(ctx context.Context, seen *observations) error {
 	}
 	seen.documents = true
 
-	if seen.chains, err = d.site.chains(ctx); err != nil {
+	if seen.chains, err = d.deployment.chains(ctx); err != nil {
 		return err
 	}
 	d.step("comparing replicas")
@@ -169,7 +169,7 @@ func (d *Demo) verify(ctx context.Context, seen *observations) error {
 	for vb, chain := range seen.chains {
 		chains[vb] = chain
 	}
-	seen.mismatches, err = workload.VerifyReplicas(limited, d.site.nodes(), *d.credentials, bucket, chains)
+	seen.mismatches, err = workload.VerifyReplicas(limited, d.deployment.nodes(), *d.credentials, bucket, chains)
 	seen.replicas = err == nil
 	return err
 }

@@ -124,13 +124,13 @@ func decode(r io.Reader, into any, where string) error {
 func (m *matchJSON) parse(field string) (fault.Match, error) {
 	out := fault.Match{Node: m.Node, Bucket: m.Bucket, Connection: m.Connection, Peer: m.Peer, VBuckets: m.VBuckets}
 	var err error
-	if out.Role, err = named(field+".role", m.Role, fault.AnyRole, fault.Client, fault.Consumer, fault.Producer); err != nil {
+	if out.Role, err = valueByName(field+".role", m.Role, fault.AnyRole, fault.Client, fault.Consumer, fault.Producer); err != nil {
 		return out, err
 	}
-	if out.Direction, err = named(field+".direction", m.Direction, fault.Either, fault.Received, fault.Sent); err != nil {
+	if out.Direction, err = valueByName(field+".direction", m.Direction, fault.Either, fault.Received, fault.Sent); err != nil {
 		return out, err
 	}
-	if out.Frames, err = named(field+".frames", m.Frames, fault.Any, fault.Requests, fault.Answers); err != nil {
+	if out.Frames, err = valueByName(field+".frames", m.Frames, fault.Any, fault.Requests, fault.Answers); err != nil {
 		return out, err
 	}
 	// An empty list matches nothing; nil matches everything.
@@ -158,8 +158,8 @@ func (m *matchJSON) parse(field string) (fault.Match, error) {
 	return out, nil
 }
 
-// named finds a value by its name. The empty name means the first.
-func named[T fmt.Stringer](field, name string, all ...T) (T, error) {
+// valueByName finds a value by its name. The empty name means the first.
+func valueByName[T fmt.Stringer](field, name string, all ...T) (T, error) {
 	if name == "" {
 		return all[0], nil
 	}
@@ -184,13 +184,13 @@ func opcodeNamed(name string) (mcbp.Opcode, bool) {
 
 // actions decodes the fields of each action, by the action's name.
 var actions = map[string]func(fields []byte) (fault.Action, error){
-	"delay": of(func(a struct{ For string }) (fault.Action, error) {
+	"delay": decoderOf(func(a struct{ For string }) (fault.Action, error) {
 		d, err := duration("do.for", a.For)
 		return fault.Delay{For: d}, err
 	}),
-	"drop":      of(func(struct{}) (fault.Action, error) { return fault.Drop{}, nil }),
-	"duplicate": of(func(a struct{ Copies int }) (fault.Action, error) { return fault.Duplicate{Copies: a.Copies}, nil }),
-	"hold": of(func(a struct {
+	"drop":      decoderOf(func(struct{}) (fault.Action, error) { return fault.Drop{}, nil }),
+	"duplicate": decoderOf(func(a struct{ Copies int }) (fault.Action, error) { return fault.Duplicate{Copies: a.Copies}, nil }),
+	"hold": decoderOf(func(a struct {
 		Until  matchJSON
 		AtMost string `json:"at_most"`
 	},
@@ -202,22 +202,22 @@ var actions = map[string]func(fields []byte) (fault.Action, error){
 		d, err := duration("do.at_most", a.AtMost)
 		return fault.Hold{Until: until, AtMost: d}, err
 	}),
-	"answer": of(func(a struct{ Status number }) (fault.Action, error) {
+	"answer": decoderOf(func(a struct{ Status number }) (fault.Action, error) {
 		status, err := a.Status.status("do.status")
 		return fault.Answer{Status: status}, err
 	}),
-	"no-answer":    of(func(struct{}) (fault.Action, error) { return fault.NoAnswer{}, nil }),
-	"stop-reading": of(func(struct{}) (fault.Action, error) { return fault.StopReading{}, nil }),
-	"cut":          of(func(struct{}) (fault.Action, error) { return fault.Cut{}, nil }),
-	"pause": of(func(a struct{ For string }) (fault.Action, error) {
+	"no-answer":    decoderOf(func(struct{}) (fault.Action, error) { return fault.NoAnswer{}, nil }),
+	"stop-reading": decoderOf(func(struct{}) (fault.Action, error) { return fault.StopReading{}, nil }),
+	"cut":          decoderOf(func(struct{}) (fault.Action, error) { return fault.Cut{}, nil }),
+	"pause": decoderOf(func(a struct{ For string }) (fault.Action, error) {
 		d, err := duration("do.for", a.For)
 		return fault.Pause{For: d}, err
 	}),
-	"close": of(func(a struct{ How string }) (fault.Action, error) {
-		how, err := named("do.how", a.How, fault.FIN, fault.RST, fault.Half)
+	"close": decoderOf(func(a struct{ How string }) (fault.Action, error) {
+		how, err := valueByName("do.how", a.How, fault.FIN, fault.RST, fault.Half)
 		return fault.Close{How: how}, err
 	}),
-	"trickle": of(func(a struct {
+	"trickle": decoderOf(func(a struct {
 		Bytes int
 		Every string
 	},
@@ -225,28 +225,28 @@ var actions = map[string]func(fields []byte) (fault.Action, error){
 		d, err := duration("do.every", a.Every)
 		return fault.Trickle{Bytes: a.Bytes, Every: d}, err
 	}),
-	"garbage":     of(func(a struct{ Bytes int }) (fault.Action, error) { return fault.Garbage{Bytes: a.Bytes}, nil }),
-	"damage":      of(func(struct{}) (fault.Action, error) { return fault.Damage{}, nil }),
-	"truncate":    of(func(a struct{ Bytes int }) (fault.Action, error) { return fault.Truncate{Bytes: a.Bytes}, nil }),
-	"huge-length": of(func(a struct{ Body uint32 }) (fault.Action, error) { return fault.HugeLength{Body: a.Body}, nil }),
-	"opaque": of(func(a struct{ To uint32 }) (fault.Action, error) {
+	"garbage":     decoderOf(func(a struct{ Bytes int }) (fault.Action, error) { return fault.Garbage{Bytes: a.Bytes}, nil }),
+	"damage":      decoderOf(func(struct{}) (fault.Action, error) { return fault.Damage{}, nil }),
+	"truncate":    decoderOf(func(a struct{ Bytes int }) (fault.Action, error) { return fault.Truncate{Bytes: a.Bytes}, nil }),
+	"huge-length": decoderOf(func(a struct{ Body uint32 }) (fault.Action, error) { return fault.HugeLength{Body: a.Body}, nil }),
+	"opaque": decoderOf(func(a struct{ To uint32 }) (fault.Action, error) {
 		return fault.Opaque{To: mcbp.OpaqueFromUint32(a.To)}, nil
 	}),
-	"stale-opaque": of(func(struct{}) (fault.Action, error) { return fault.StaleOpaque{}, nil }),
-	"end-stream": of(func(a struct {
+	"stale-opaque": decoderOf(func(struct{}) (fault.Action, error) { return fault.StaleOpaque{}, nil }),
+	"end-stream": decoderOf(func(a struct {
 		Reason uint32
 		Before bool
 	},
 	) (fault.Action, error) {
 		return fault.EndStream{Reason: mcbp.EndReason(a.Reason), Before: a.Before}, nil
 	}),
-	"refuse-rollback": of(func(a struct{ Status number }) (fault.Action, error) {
+	"refuse-rollback": decoderOf(func(a struct{ Status number }) (fault.Action, error) {
 		status, err := a.Status.status("do.status")
 		return fault.RefuseRollback{Status: status}, err
 	}),
-	"seqnos":    of(func(a struct{ By int64 }) (fault.Action, error) { return fault.Seqnos{By: a.By}, nil }),
-	"full-disk": of(func(struct{}) (fault.Action, error) { return fault.FullDisk{}, nil }),
-	"slow-disk": of(func(a struct {
+	"seqnos":    decoderOf(func(a struct{ By int64 }) (fault.Action, error) { return fault.Seqnos{By: a.By}, nil }),
+	"full-disk": decoderOf(func(struct{}) (fault.Action, error) { return fault.FullDisk{}, nil }),
+	"slow-disk": decoderOf(func(a struct {
 		For   string
 		Kinds []string
 	},
@@ -260,7 +260,7 @@ var actions = map[string]func(fields []byte) (fault.Action, error){
 			slow.Kinds = make([]kvnode.DiskKind, 0, len(a.Kinds))
 		}
 		for _, name := range a.Kinds {
-			kind, err := named("do.kinds", name, kvnode.DiskRead, kvnode.DiskWrite)
+			kind, err := valueByName("do.kinds", name, kvnode.DiskRead, kvnode.DiskWrite)
 			if err != nil {
 				return nil, err
 			}
@@ -270,8 +270,8 @@ var actions = map[string]func(fields []byte) (fault.Action, error){
 	}),
 }
 
-// of returns a decoder for an action whose fields are a T.
-func of[T any](from func(T) (fault.Action, error)) func([]byte) (fault.Action, error) {
+// decoderOf returns a decoder for an action whose fields are a T.
+func decoderOf[T any](from func(T) (fault.Action, error)) func([]byte) (fault.Action, error) {
 	return func(fields []byte) (fault.Action, error) {
 		var in T
 		if err := decode(bytes.NewReader(fields), &in, "do."); err != nil {

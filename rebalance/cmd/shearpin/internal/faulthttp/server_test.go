@@ -28,15 +28,15 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("net/http.(*conn).closeWriteAndWait"))
 }
 
-// site is a node with its server.
-type site struct {
+// testServer is a node with its server.
+type testServer struct {
 	t      *testing.T
 	node   *kvnode.Node
 	url    string
 	client *http.Client
 }
 
-func newSite(t *testing.T, anywhere bool) *site {
+func newTestServer(t *testing.T, anywhere bool) *testServer {
 	t.Helper()
 	script := fault.NewScript(1)
 	node, err := kvnode.Start(kvnode.Options{Name: "n0", Faults: script})
@@ -54,11 +54,11 @@ func newSite(t *testing.T, anywhere bool) *site {
 		require.NoError(t, server.Close())
 		require.ErrorIs(t, <-done, http.ErrServerClosed)
 	})
-	return &site{t: t, node: node, url: "http://" + listener.Addr().String(), client: &http.Client{Transport: transport}}
+	return &testServer{t: t, node: node, url: "http://" + listener.Addr().String(), client: &http.Client{Transport: transport}}
 }
 
 // ask sends a request, which change may modify.
-func (s *site) ask(method, path, body string, change ...func(*http.Request)) (int, map[string]any) {
+func (s *testServer) ask(method, path, body string, change ...func(*http.Request)) (int, map[string]any) {
 	s.t.Helper()
 	code, text := s.raw(method, path, body, change...)
 	var out map[string]any
@@ -68,7 +68,7 @@ func (s *site) ask(method, path, body string, change ...func(*http.Request)) (in
 	return code, out
 }
 
-func (s *site) raw(method, path, body string, change ...func(*http.Request)) (int, string) {
+func (s *testServer) raw(method, path, body string, change ...func(*http.Request)) (int, string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -86,7 +86,7 @@ func (s *site) raw(method, path, body string, change ...func(*http.Request)) (in
 	return answer.StatusCode, string(text)
 }
 
-func (s *site) connect() *kv.Client {
+func (s *testServer) connect() *kv.Client {
 	s.t.Helper()
 	c, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: "n0", Addr: s.node.Addr()}, "orders")
 	require.NoError(s.t, err)
@@ -95,7 +95,7 @@ func (s *site) connect() *kv.Client {
 }
 
 func TestRulesOverHTTP(t *testing.T) {
-	s := newSite(t, false)
+	s := newTestServer(t, false)
 	code, added := s.ask("POST", "/faults", `{"name": "full", "do": {"action": "answer", "status": "0x82"}, "match": {"node": "other"}}`)
 	require.Equal(t, http.StatusCreated, code, added)
 	assert.Equal(t, map[string]any{"id": 1.0, "name": "full", "action": "answer no memory (0x82)", "happened": 0.0}, added)
@@ -144,7 +144,7 @@ func TestAWaitForAFaultMayOutlastTheWriteTimeout(t *testing.T) {
 }
 
 func TestPauseOverHTTP(t *testing.T) {
-	s := newSite(t, false)
+	s := newTestServer(t, false)
 	client := s.connect()
 	code, _ := s.ask("POST", "/pause", "")
 	assert.Equal(t, http.StatusNoContent, code)
@@ -159,7 +159,7 @@ func TestPauseOverHTTP(t *testing.T) {
 }
 
 func TestANodeGoesDownAndUpOverHTTP(t *testing.T) {
-	s := newSite(t, false)
+	s := newTestServer(t, false)
 	for _, path := range []string{"/kill", "/stop"} {
 		code, _ := s.ask("POST", path, "")
 		require.Equal(t, http.StatusNoContent, code)
@@ -176,12 +176,12 @@ func TestANodeGoesDownAndUpOverHTTP(t *testing.T) {
 }
 
 func TestRequestsThatAreRefused(t *testing.T) {
-	s := newSite(t, false)
+	s := newTestServer(t, false)
 	for name, c := range map[string]struct {
 		method, path, body string
 		change             func(*http.Request)
 		code               int
-		field, says        string
+		field, message     string
 	}{
 		"another host": {
 			method: "GET", path: "/strikes", change: func(r *http.Request) { r.Host = "evil.example:80" }, code: 403, field: "Host",
@@ -193,10 +193,10 @@ func TestRequestsThatAreRefused(t *testing.T) {
 			method: "POST", path: "/pause", change: func(r *http.Request) { r.Header.Set("Content-Type", "text/plain") },
 			code: 415, field: "Content-Type",
 		},
-		"too long":     {method: "POST", path: "/faults", body: `{"name": "` + strings.Repeat("x", 1<<17) + `"}`, code: 413, says: "too large"},
+		"too long":     {method: "POST", path: "/faults", body: `{"name": "` + strings.Repeat("x", 1<<17) + `"}`, code: 413, message: "too large"},
 		"no such rule": {method: "GET", path: "/faults/x", code: 404, field: "id"},
 		"happened":     {method: "GET", path: "/faults/1?happened=-1", code: 400, field: "happened"},
-		"timeout":      {method: "GET", path: "/faults/1?timeout=2h", code: 400, field: "timeout", says: "2h"},
+		"timeout":      {method: "GET", path: "/faults/1?timeout=2h", code: 400, field: "timeout", message: "2h"},
 	} {
 		if name == "happened" || name == "timeout" {
 			s.ask("POST", "/faults", `{"do": {"action": "cut"}, "match": {"node": "none"}}`)
@@ -210,15 +210,15 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		if c.field != "" {
 			assert.Equal(t, c.field, out["field"], name)
 		}
-		assert.Contains(t, out["error"], c.says, name)
+		assert.Contains(t, out["error"], c.message, name)
 	}
-	s = newSite(t, true)
+	s = newTestServer(t, true)
 	code, _ := s.raw("GET", "/strikes", "", func(r *http.Request) { r.Host = "node.example" })
 	assert.Equal(t, http.StatusOK, code, "if it may be reached from anywhere")
 }
 
 func TestThereIsALimitOfRules(t *testing.T) {
-	s := newSite(t, false)
+	s := newTestServer(t, false)
 	for range maxRules {
 		code, _ := s.raw("POST", "/faults", `{"do": {"action": "drop"}, "match": {"node": "none"}}`)
 		require.Equal(t, http.StatusCreated, code)

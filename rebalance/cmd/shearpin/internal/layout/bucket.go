@@ -18,8 +18,8 @@ const defaultVBuckets = 1024
 
 // settingsOf returns the settings of a configured bucket, or the zero value if they are the defaults.
 func settingsOf(b config.Bucket, nodes int) (defaults BucketSettings) {
-	if is := (BucketSettings{new(cmp.Or(b.VBuckets, defaultVBuckets)), b.Replicas, int64(b.Quota)}); is.YAML(nodes) != defaults.YAML(nodes) {
-		return is
+	if settings := (BucketSettings{new(cmp.Or(b.VBuckets, defaultVBuckets)), b.Replicas, int64(b.Quota)}); settings.YAML(nodes) != defaults.YAML(nodes) {
+		return settings
 	}
 	return defaults
 }

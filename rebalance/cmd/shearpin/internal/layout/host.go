@@ -26,11 +26,11 @@ type Host struct {
 }
 
 var (
-	hostCharacters = lazily(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
-	hostLabel      = lazily(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
+	hostCharacters = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9.-]{0,252}$`)
+	hostLabel      = lazyRegexp(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
 	// numericLabel matches the last label of names that ssh would read as an IPv4 address, such as 10.1 or 0x0a000001.
-	numericLabel = lazily(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
-	word         = lazily(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+	numericLabel = lazyRegexp(`^(\d+|0[xX][0-9A-Fa-f]*)$`)
+	word         = lazyRegexp(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 )
 
 // IsHost reports whether a text looks like a host name or an IP address.
@@ -82,19 +82,19 @@ func checkAddress(address string) error {
 	return nil
 }
 
-// checkLikelyMistakes rejects a new host that has a [config.LikelyMistake].
-func checkLikelyMistakes(h Host, known []Host) error {
+// checkSuspectSettings rejects a new host that has a [config.SuspectSetting].
+func checkSuspectSettings(h Host, known []Host) error {
 	var nodes []rebalance.Node
 	for _, one := range append([]Host{h}, known...) {
 		nodes = append(nodes, rebalance.Node{Name: one.Name, Addr: Host{Address: canonical(one.Address)}.At(EnginePort), Group: one.Group})
 	}
-	switch mistakes := config.LikelyMistakes(nodes[0], nodes[1:]); {
-	case len(mistakes) == 0:
+	switch suspects := config.SuspectSettings(nodes[0], nodes[1:]); {
+	case len(suspects) == 0:
 		return nil
-	case mistakes[0].Key == "group":
-		return errors.New(mistakes[0].Why + "; name a machine's other addresses with --addresses")
+	case suspects[0].Key == "group":
+		return errors.New(suspects[0].Why + "; name a machine's other addresses with --addresses")
 	default:
-		return errors.New(mistakes[0].Why)
+		return errors.New(suspects[0].Why)
 	}
 }
 
@@ -106,8 +106,8 @@ func canonical(address string) string {
 	return strings.ToLower(strings.TrimSuffix(address, "."))
 }
 
-// lazily compiles a pattern on first use. Counted repeats are expensive to compile, and every command would pay for that when it starts.
-func lazily(pattern string) func() *regexp.Regexp {
+// lazyRegexp compiles a pattern on first use. Counted repeats are expensive to compile, and every command would pay for that when it starts.
+func lazyRegexp(pattern string) func() *regexp.Regexp {
 	return sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(pattern) })
 }
 

@@ -107,7 +107,7 @@ func (c *Cluster) Add(hosts []Host) (added []Host, err error) {
 		switch {
 		case slices.Contains(c.Hosts, h):
 		case i < 0:
-			if err := cmp.Or(checkAddress(h.Address), checkLikelyMistakes(h, c.Hosts)); err != nil {
+			if err := cmp.Or(checkAddress(h.Address), checkSuspectSettings(h, c.Hosts)); err != nil {
 				return nil, fmt.Errorf("%s=%s: %w", h.Name, h.Address, err)
 			}
 			c.Hosts, added = append(c.Hosts, h), append(added, h)

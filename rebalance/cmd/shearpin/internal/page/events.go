@@ -12,8 +12,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cluster"
 )
 
-// notable keeps the latest events, except the twenty or so of each successful move, which would push out all others within a second.
-type notable struct {
+// notableEvents keeps the latest events, except the twenty or so of each successful move, which would push out all others within a second.
+type notableEvents struct {
 	last   uint64
 	events []sentence
 }
@@ -31,7 +31,7 @@ type sentence struct {
 const shownEvents = 100
 
 // add takes the next events of the log, and returns the last notable ones, oldest first.
-func (n *notable) add(events []cluster.LoggedEvent) []sentence {
+func (n *notableEvents) add(events []cluster.LoggedEvent) []sentence {
 	for _, e := range events {
 		n.last = e.Seq
 		routine := e.HasVB && len(e.Cause) == 0 && !strings.HasPrefix(e.Type, "dcpStream") || e.Type == "dcpReplicatorStart"
@@ -44,7 +44,7 @@ func (n *notable) add(events []cluster.LoggedEvent) []sentence {
 }
 
 // fold counts an event of a replication under a recent one of its type. One dead node causes hundreds of them.
-func (n *notable) fold(e cluster.LoggedEvent) bool {
+func (n *notableEvents) fold(e cluster.LoggedEvent) bool {
 	if !strings.HasPrefix(e.Type, "dcp") {
 		return false
 	}
@@ -99,7 +99,7 @@ var placeholder = regexp.MustCompile(`\[([^{]*)\{(\w+)\}\]|\{(\w+)\}`)
 func sentenceOf(e cluster.LoggedEvent) string {
 	fields := map[string]string{
 		"bucket": e.Bucket, "vb": fmt.Sprint(e.VB), "node": e.Node, "producer": e.Producer, "nodes": strings.Join(e.Nodes, ", "),
-		"state": e.State, "reason": e.Reason, "count": fmt.Sprint(e.Count), "who": person(e.Who), "what": e.What,
+		"state": e.State, "reason": e.Reason, "count": fmt.Sprint(e.Count), "who": displayUser(e.Who), "what": e.What,
 	}
 	return placeholder.ReplaceAllStringFunc(cmp.Or(sentences[e.Type], e.Type+"[ in {bucket}][: {reason}]"), func(match string) string {
 		parts := placeholder.FindStringSubmatch(match)
@@ -110,8 +110,8 @@ func sentenceOf(e cluster.LoggedEvent) string {
 	})
 }
 
-// person replaces "uid 0", which is all that a unix socket reveals about a caller, with the name of that user.
-func person(who string) string {
+// displayUser replaces "uid 0", which is all that a unix socket reveals about a caller, with the name of that user.
+func displayUser(who string) string {
 	if id, ok := strings.CutPrefix(who, "uid "); ok {
 		if u, err := user.LookupId(id); err == nil {
 			return u.Username

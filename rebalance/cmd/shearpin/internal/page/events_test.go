@@ -14,7 +14,7 @@ func TestEventsReadAsSentences(t *testing.T) {
 	me, err := user.Current()
 	require.NoError(t, err)
 	up := cluster.LoggedEvent{Type: "dcpReplicatorUp", Bucket: "orders", Producer: "n0", Node: "n1"}
-	var log notable
+	var log notableEvents
 	assert.Equal(t, []sentence{
 		{Text: "The replication of orders from n0 to n1 is up", More: 2, kind: up.Type},
 		{Text: "n1 is down", kind: "nodeStateChanged"},

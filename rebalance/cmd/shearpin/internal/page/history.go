@@ -41,12 +41,12 @@ type mark struct {
 	Text string `json:"text"`
 }
 
-const keptMarks = 50
+const maxMarks = 50
 
 func newHistory() *History { return &History{changed: make(chan struct{}, 1)} }
 
-// Hear records an event of the cluster. It never blocks.
-func (h *History) Hear(event cluster.Event) {
+// RecordEvent records an event of the cluster. It never blocks.
+func (h *History) RecordEvent(event cluster.Event) {
 	switch e := event.(type) {
 	case cluster.NodeChanged:
 		if e.After.State == cluster.NodeDown && e.Before.State != cluster.NodeDown {
@@ -79,7 +79,7 @@ func (h *History) Hear(event cluster.Event) {
 func (h *History) mark(at time.Time, text string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.marks = tail(append(h.marks, mark{at.UnixMilli(), text}), keptMarks)
+	h.marks = tail(append(h.marks, mark{at.UnixMilli(), text}), maxMarks)
 }
 
 // Record takes samples until ctx ends. It only asks for the whole status after a change, and at most once a second.

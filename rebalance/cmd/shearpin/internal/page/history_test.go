@@ -33,9 +33,9 @@ func TestTheHistoryShowsAShortOutageAndStaysBounded(t *testing.T) {
 		h := newHistory()
 		go h.Record(t.Context(), status, nodes)
 		actortest.Elapse(time.Hour + 500*time.Millisecond)
-		for _, is := range []bool{true, false} {
-			down.Store(is)
-			h.Hear(cluster.NodeChanged{After: nodes()[1], At: time.Now()})
+		for _, ok := range []bool{true, false} {
+			down.Store(ok)
+			h.RecordEvent(cluster.NodeChanged{After: nodes()[1], At: time.Now()})
 			actortest.Elapse(time.Second)
 		}
 		actortest.Elapse(sampleInterval)

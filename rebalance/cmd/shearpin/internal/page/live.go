@@ -103,7 +103,7 @@ func (l *Live) enter(ctx context.Context) *session {
 	if l.current == nil {
 		ctx, end := context.WithCancel(context.WithoutCancel(ctx))
 		s := &session{board: newBoard(), end: end}
-		var log notable
+		var log notableEvents
 		var broken brokenLinks
 		// Trees and replications are polled separately. They wait for agents, and must not delay the status that reports an agent as gone.
 		s.polls.Go(func() {

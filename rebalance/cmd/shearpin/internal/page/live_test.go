@@ -134,23 +134,23 @@ func TestASlowViewerHoldsUpNobodyAndSkipsAhead(t *testing.T) {
 
 func TestAReplicationThatIsJustStartingIsNotBroken(t *testing.T) {
 	var links brokenLinks
-	look := func(state string, err error) int {
+	poll := func(state string, err error) int {
 		links.update([]cluster.ReplicationRecord{{Status: dcp.ReplicationStatus{State: state, LastError: err}}})
 		return len(links.latest())
 	}
-	assert.Equal(t, []int{0, 1, 0, 1}, []int{look("starting", nil), look("connecting", nil), look("up", nil), look("down", io.EOF)})
+	assert.Equal(t, []int{0, 1, 0, 1}, []int{poll("starting", nil), poll("connecting", nil), poll("up", nil), poll("down", io.EOF)})
 }
 
 func TestRecentMovesAndCrashesAreBounded(t *testing.T) {
 	var r Recent // it has missed the start, as with a rebalance that a new manager continues
 	at := func(ms int) time.Time { return time.UnixMilli(int64(ms)) }
 	for vb := range 1000 {
-		r.Hear(cluster.MoveStepped{VB: uint16(vb), From: "a", To: "a", Build: []string{"c"}, Step: cluster.StepReplica, At: at(vb)})
-		r.Hear(cluster.MoveStepped{VB: uint16(vb), Previous: cluster.StepReplica, Step: cluster.StepStream, At: at(vb + 1)})
+		r.RecordEvent(cluster.MoveStepped{VB: uint16(vb), From: "a", To: "a", Build: []string{"c"}, Step: cluster.StepReplica, At: at(vb)})
+		r.RecordEvent(cluster.MoveStepped{VB: uint16(vb), Previous: cluster.StepReplica, Step: cluster.StepStream, At: at(vb + 1)})
 		if vb >= 100 {
-			r.Hear(cluster.MoveEnded{VB: uint16(vb), At: at(vb + 2)})
+			r.RecordEvent(cluster.MoveEnded{VB: uint16(vb), At: at(vb + 2)})
 		}
-		r.HearReplication(dcp.ReplicationCrashed{Reason: errors.New("gone"), At: at(vb)})
+		r.RecordReplication(dcp.ReplicationCrashed{Reason: errors.New("gone"), At: at(vb)})
 	}
 	line := r.timeline(at(5000))
 	require.Len(t, line.Moves, shownMoving+shownMoved)
@@ -159,13 +159,13 @@ func TestRecentMovesAndCrashesAreBounded(t *testing.T) {
 	require.Len(t, r.lastCrashes(), shownCrashes)
 	assert.Equal(t, at(999), r.lastCrashes()[0].At)
 
-	r.Hear(cluster.RebalanceEnded{Report: cluster.Report{Ended: at(6000)}})
-	r.Hear(cluster.MoveStepped{VB: 1001, Step: cluster.StepReplica, At: at(6001)})
+	r.RecordEvent(cluster.RebalanceEnded{Report: cluster.Report{Ended: at(6000)}})
+	r.RecordEvent(cluster.MoveStepped{VB: 1001, Step: cluster.StepReplica, At: at(6001)})
 	line = r.timeline(at(9000))
 	assert.Equal(t, timeline{line.Moves, 6000, 0}, line, "nothing is under way any more")
 	assert.True(t, line.Moves[0].Unfinished)
 
-	var log notable
+	var log notableEvents
 	for seq := range uint64(1000) {
 		log.add([]cluster.LoggedEvent{{Seq: 2*seq + 1, Type: "audit", At: at(int(seq))}, {Seq: 2*seq + 2, Type: "vbucketMoveDone", HasVB: true}})
 	}

@@ -35,7 +35,7 @@ func (l *Live) postTree(ctx context.Context, b *board) {
 }
 
 // postStatus updates the parts of the page that need no query to a node.
-func (l *Live) postStatus(ctx context.Context, b *board, log *notable, broken []cluster.ReplicationRecord) {
+func (l *Live) postStatus(ctx context.Context, b *board, log *notableEvents, broken []cluster.ReplicationRecord) {
 	b.post(slot{event: "moves"}, l.Recent.timeline(time.Now()))
 	b.post(slot{event: "history"}, l.History.graphs(time.Now()))
 	b.post(slot{event: "crashes"}, l.Recent.lastCrashes())

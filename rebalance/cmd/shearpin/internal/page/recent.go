@@ -40,7 +40,7 @@ type move struct {
 	From  string `json:"from"`
 	To    string `json:"to"`
 	Steps []step `json:"steps"`
-	// Ended is 0 while it is under way. Unfinished means that it failed or was stopped.
+	// Ended is 0 while it is in progress. Unfinished means that it failed or was stopped.
 	Ended      float64 `json:"ended"`
 	Unfinished bool    `json:"unfinished"`
 }
@@ -52,15 +52,15 @@ type step struct {
 
 func milliseconds(t time.Time) float64 { return float64(t.UnixMicro()) / 1000 }
 
-// Hear records an event of the cluster.
-func (r *Recent) Hear(event cluster.Event) {
+// RecordEvent records an event of the cluster.
+func (r *Recent) RecordEvent(event cluster.Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch e := event.(type) {
 	case cluster.RebalanceStarted:
 		r.moved, r.over = nil, false
 	case cluster.MoveStepped:
-		r.stepped(e)
+		r.handleMoveStep(e)
 	case cluster.MoveEnded:
 		r.end(vbucket{e.Bucket, e.VB}, e.At, e.Err != nil)
 	case cluster.RebalanceEnded:
@@ -71,7 +71,7 @@ func (r *Recent) Hear(event cluster.Event) {
 	}
 }
 
-func (r *Recent) stepped(e cluster.MoveStepped) {
+func (r *Recent) handleMoveStep(e cluster.MoveStepped) {
 	vb := vbucket{e.Bucket, e.VB}
 	if r.moving == nil {
 		r.moving = map[vbucket]*move{}
@@ -96,8 +96,8 @@ func (r *Recent) end(vb vbucket, at time.Time, unfinished bool) {
 	}
 }
 
-// HearReplication records an event of a replication.
-func (r *Recent) HearReplication(event dcp.Event) {
+// RecordReplication records an event of a replication.
+func (r *Recent) RecordReplication(event dcp.Event) {
 	if crash, ok := event.(dcp.ReplicationCrashed); ok {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -110,7 +110,7 @@ type timeline struct {
 	Moves []move `json:"moves"`
 	// Until is now, on the manager's clock, or the end of the last move.
 	Until float64 `json:"until"`
-	// More is how many moves under way are left out.
+	// More is how many moves in progress are left out.
 	More int `json:"more"`
 }
 

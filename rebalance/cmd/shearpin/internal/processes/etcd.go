@@ -19,11 +19,11 @@ type Member struct {
 	program string
 }
 
-// InEtcd is the store of managers that share the etcd of the site.
+// InEtcd is the store of managers that share the etcd of the cluster.
 const InEtcd = ""
 
 // StartEtcd starts an etcd with the given number of members. program is the command in rebalance/cmd/shearpin/etcd, or etcd itself.
-func (s *Site) StartEtcd(ctx context.Context, program string, members int) error {
+func (c *Cluster) StartEtcd(ctx context.Context, program string, members int) error {
 	var cluster []string
 	for i := range members {
 		name := fmt.Sprintf("etcd%d", i)
@@ -37,23 +37,23 @@ func (s *Site) StartEtcd(ctx context.Context, program string, members int) error
 		}
 		clients, peers := "http://"+client, "http://"+peer
 		cluster = append(cluster, name+"="+peers)
-		s.etcd = append(s.etcd, &Member{Client: clients, program: program, Args: []string{
+		c.etcd = append(c.etcd, &Member{Client: clients, program: program, Args: []string{
 			"--name", name, "--data-dir", name, "--listen-client-urls", clients, "--advertise-client-urls", clients,
 			"--listen-peer-urls", peers, "--initial-advertise-peer-urls", peers,
 		}})
 	}
-	for _, m := range s.etcd {
-		m.Args = append(m.Args, append([]string{"--initial-cluster", strings.Join(cluster, ",")}, s.opts.Etcd...)...)
+	for _, m := range c.etcd {
+		m.Args = append(m.Args, append([]string{"--initial-cluster", strings.Join(cluster, ",")}, c.opts.Etcd...)...)
 	}
-	return s.StartMembers(ctx, s.etcd...)
+	return c.StartMembers(ctx, c.etcd...)
 }
 
 // StartMembers starts members of etcd again, with their data. A member is only up once there is a quorum.
-func (s *Site) StartMembers(ctx context.Context, members ...*Member) error {
+func (c *Cluster) StartMembers(ctx context.Context, members ...*Member) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, m := range members {
 		group.Go(func() (err error) {
-			m.Process, err = s.start(ctx, m.Args[1], m.program, m.Args...)
+			m.Process, err = c.start(ctx, m.Args[1], m.program, m.Args...)
 			return err
 		})
 	}
@@ -61,4 +61,4 @@ func (s *Site) StartMembers(ctx context.Context, members ...*Member) error {
 }
 
 // Members returns the members of etcd.
-func (s *Site) Members() []*Member { return s.etcd }
+func (c *Cluster) Members() []*Member { return c.etcd }

@@ -10,8 +10,8 @@ import (
 )
 
 // Restarts asks the agents how many times replications were restarted. Agents also count restarts while there was no manager.
-func (s *Site) Restarts(ctx context.Context) (restarts int, err error) {
-	for _, node := range s.nodes {
+func (c *Cluster) Restarts(ctx context.Context) (restarts int, err error) {
+	for _, node := range c.nodes {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+node.Monitoring+"/metrics", nil)
 		if err != nil {
 			return 0, err

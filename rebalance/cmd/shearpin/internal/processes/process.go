@@ -29,8 +29,8 @@ type Process struct {
 var errEnded = errors.New("it has ended")
 
 // start starts a command, and waits until it reports readiness with a line on its standard output.
-func (s *Site) start(ctx context.Context, name, program string, args ...string) (*Process, error) {
-	p := &Process{Name: name, Log: filepath.Join(s.dir, name+".log"), ended: make(chan struct{})}
+func (c *Cluster) start(ctx context.Context, name, program string, args ...string) (*Process, error) {
+	p := &Process{Name: name, Log: filepath.Join(c.dir, name+".log"), ended: make(chan struct{})}
 	log, err := os.OpenFile(p.Log, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
 		return nil, err
@@ -39,15 +39,15 @@ func (s *Site) start(ctx context.Context, name, program string, args ...string) 
 	up := &firstLine{complete: make(chan struct{})}
 	p.cmd = exec.Command(program, args...) //nolint:gosec,noctx // ours; it outlives ctx
 	p.cmd.Args[0] = "shearpin"
-	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = s.dir, up, log
+	p.cmd.Dir, p.cmd.Stdout, p.cmd.Stderr = c.dir, up, log
 	p.cmd.Env = append(os.Environ(), "ETCD_LOG_OUTPUTS=stdout") // otherwise the real etcd prints nothing on standard output
-	if login := s.opts.Credentials; login != nil {
+	if login := c.opts.Credentials; login != nil {
 		p.cmd.Env = append(p.cmd.Env, passwordVariable+"="+login.Password)
 	}
-	if err := s.parent.start(p.cmd); err != nil {
+	if err := c.parent.start(p.cmd); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	s.track(p)
+	c.track(p)
 	go func() {
 		defer close(p.ended)
 		p.err = p.cmd.Wait()

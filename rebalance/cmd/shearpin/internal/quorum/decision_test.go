@@ -26,7 +26,7 @@ func TestEachGoalChoosesItsNextStep(t *testing.T) {
 	datadriven.RunTest(t, "testdata/steps", func(_ *testing.T, d *datadriven.TestData) string {
 		urls := d.CmdArgs[0].Vals
 		goal := map[string]Goal{"join": Join(urls[0], d.HasArg("has-data")), "promote": Promote(urls[0]), "remove": Remove(urls, d.HasArg("down"))}[d.Cmd]
-		var said strings.Builder
+		var output strings.Builder
 		for line := range strings.Lines(d.Input) {
 			var members []Member
 			for _, field := range strings.Fields(line) {
@@ -35,14 +35,14 @@ func TestEachGoalChoosesItsNextStep(t *testing.T) {
 			}
 			switch step, err := goal(members); {
 			case err != nil:
-				fmt.Fprintln(&said, err)
+				fmt.Fprintln(&output, err)
 			case step.Action == "":
-				fmt.Fprintln(&said, "done")
+				fmt.Fprintln(&output, "done")
 			default:
-				fmt.Fprintln(&said, step.Action, step.Member.URL)
+				fmt.Fprintln(&output, step.Action, step.Member.URL)
 			}
 		}
-		return said.String()
+		return output.String()
 	})
 }
 

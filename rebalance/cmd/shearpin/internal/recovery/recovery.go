@@ -1,4 +1,4 @@
-// Package recovery makes a cluster of the nodes that survive when most managers' machines are lost for good. It forecasts the data loss,
+// Package recovery makes a cluster of the nodes that survive when most managers' machines are permanently lost. It forecasts the data loss,
 // and notices lost machines that come back. Package layout prepares the machines.
 package recovery
 

@@ -31,8 +31,8 @@ import (
 
 const vbuckets = 12
 
-// site is a cluster in virtual time, with one document in each vbucket. n1 and n2 will be lost.
-type site struct {
+// testCluster is a cluster in virtual time, with one document in each vbucket. n1 and n2 will be lost.
+type testCluster struct {
 	t         *testing.T
 	dir       string
 	net       *memnet.Network
@@ -45,115 +45,117 @@ type site struct {
 	old store.Store
 }
 
-func newSite(t *testing.T, nodes, replicas int) *site {
-	s := &site{t: t, dir: t.TempDir(), net: memnet.New(1, 0), stop: map[string]func(){}, old: store.NewMemory()}
-	s.config = rebalance.Config{Store: s.old, Dial: s.net.Dialer("manager"), Log: slog.New(slog.DiscardHandler), Management: rebalance.Management{Disabled: true}}
+func newTestCluster(t *testing.T, nodes, replicas int) *testCluster {
+	c := &testCluster{t: t, dir: t.TempDir(), net: memnet.New(1, 0), stop: map[string]func(){}, old: store.NewMemory()}
+	c.config = rebalance.Config{Store: c.old, Dial: c.net.Dialer("manager"), Log: slog.New(slog.DiscardHandler), Management: rebalance.Management{Disabled: true}}
 	for i := range nodes {
 		name := fmt.Sprint("n", i)
-		s.config.Nodes = append(s.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210", Agent: name + ":11220"})
-		s.start(name)
+		c.config.Nodes = append(c.config.Nodes, rebalance.Node{Name: name, Addr: name + ":11210", Agent: name + ":11220"})
+		c.start(name)
 	}
-	s.survivors = lists.Exclude(slices.Sorted(maps.Keys(s.stop)), "n1", "n2")
-	s.open(s.config)
-	s.create("orders", replicas)
-	return s
+	c.survivors = lists.Exclude(slices.Sorted(maps.Keys(c.stop)), "n1", "n2")
+	c.open(c.config)
+	c.create("orders", replicas)
+	return c
 }
 
-func (s *site) start(name string) {
-	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: s.net.Listen(name + ":11210"), Dir: filepath.Join(s.dir, name), DiskNoSync: true, BucketsOnDemand: true})
-	require.NoError(s.t, err)
-	agent, err := rebalance.OpenAgent(s.t.Context(), rebalance.AgentConfig{
-		Node: name, Engine: name + ":11210", Listener: s.net.Listen(name + ":11220"), Dial: s.net.Dialer(name), State: filepath.Join(s.dir, name+".state"), Log: s.config.Log,
+func (c *testCluster) start(name string) {
+	node, err := kvnode.Start(kvnode.Options{Name: name, Listener: c.net.Listen(name + ":11210"), Dir: filepath.Join(c.dir, name), DiskNoSync: true, BucketsOnDemand: true})
+	require.NoError(c.t, err)
+	agent, err := rebalance.OpenAgent(c.t.Context(), rebalance.AgentConfig{
+		Node: name, Engine: name + ":11210", Listener: c.net.Listen(name + ":11220"), Dial: c.net.Dialer(name), State: filepath.Join(c.dir, name+".state"), Log: c.config.Log,
 	})
-	require.NoError(s.t, err)
-	s.stop[name] = func() { assert.NoError(s.t, errors.Join(agent.Close(context.Background()), node.Close())) }
-	s.t.Cleanup(s.stop[name])
+	require.NoError(c.t, err)
+	c.stop[name] = func() { assert.NoError(c.t, errors.Join(agent.Close(context.Background()), node.Close())) }
+	c.t.Cleanup(c.stop[name])
 }
 
-func (s *site) open(config rebalance.Config) {
-	manager, err := rebalance.Open(s.t.Context(), config)
-	require.NoError(s.t, err)
-	s.manager = manager
-	s.t.Cleanup(func() { assert.NoError(s.t, manager.Close(context.Background())) })
+func (c *testCluster) open(config rebalance.Config) {
+	manager, err := rebalance.Open(c.t.Context(), config)
+	require.NoError(c.t, err)
+	c.manager = manager
+	c.t.Cleanup(func() { assert.NoError(c.t, manager.Close(context.Background())) })
 	<-time.After(5 * time.Second)
 }
 
-func (s *site) eachActive(bucket string, do func(engine *kv.Client, vb uint16)) {
-	chains, err := s.manager.Map(s.t.Context(), bucket)
-	require.NoError(s.t, err)
+func (c *testCluster) eachActive(bucket string, do func(engine *kv.Client, vb uint16)) {
+	chains, err := c.manager.Map(c.t.Context(), bucket)
+	require.NoError(c.t, err)
 	for vb, chain := range chains {
-		engine, err := kv.Connect(s.t.Context(), kv.Endpoint{Node: chain.Active(), Addr: chain.Active() + ":11210", Dial: s.config.Dial}, bucket)
-		require.NoError(s.t, err)
+		engine, err := kv.Connect(c.t.Context(), kv.Endpoint{Node: chain.Active(), Addr: chain.Active() + ":11210", Dial: c.config.Dial}, bucket)
+		require.NoError(c.t, err)
 		do(engine, uint16(vb))
-		require.NoError(s.t, engine.Close())
+		require.NoError(c.t, engine.Close())
 	}
 }
 
-func (s *site) create(bucket string, replicas int) {
-	require.NoError(s.t, s.manager.CreateBucket(s.t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: replicas}))
-	s.eachActive(bucket, func(engine *kv.Client, vb uint16) {
-		_, err := engine.Set(s.t.Context(), vb, "key", []byte("value"), 0, 0, 0)
-		require.NoError(s.t, err)
+func (c *testCluster) create(bucket string, replicas int) {
+	require.NoError(c.t, c.manager.CreateBucket(c.t.Context(), rebalance.BucketConfig{Name: bucket, VBuckets: vbuckets, Replicas: replicas}))
+	c.eachActive(bucket, func(engine *kv.Client, vb uint16) {
+		_, err := engine.Set(c.t.Context(), vb, "key", []byte("value"), 0, 0, 0)
+		require.NoError(c.t, err)
 	})
-	s.buckets = append(s.buckets, bucket)
+	c.buckets = append(c.buckets, bucket)
 	<-time.After(5 * time.Second)
 }
 
-func (s *site) complete(run *rebalance.Run, err error) {
-	require.NoError(s.t, err)
-	report, err := run.Wait(s.t.Context())
-	require.NoError(s.t, err)
-	require.Equal(s.t, rebalance.Complete, report.Outcome, report.Cause)
+func (c *testCluster) complete(run *rebalance.Run, err error) {
+	require.NoError(c.t, err)
+	report, err := run.Wait(c.t.Context())
+	require.NoError(c.t, err)
+	require.Equal(c.t, rebalance.Complete, report.Outcome, report.Cause)
 }
 
-func (s *site) rebalance() { s.complete(s.manager.Rebalance(s.t.Context(), rebalance.Request{})) }
+func (c *testCluster) rebalance() {
+	c.complete(c.manager.Rebalance(c.t.Context(), rebalance.Request{}))
+}
 
 // outdate makes the recovery use a backup from before n0 got more vbuckets.
-func (s *site) outdate() {
+func (c *testCluster) outdate() {
 	var backup bytes.Buffer
-	s.old = store.NewMemory()
-	require.NoError(s.t, errors.Join(s.manager.Backup(s.t.Context(), &backup), store.Restore(s.t.Context(), &backup, s.old)))
-	require.NoError(s.t, s.manager.EditNode(s.t.Context(), "n0", rebalance.NodeEdit{Weight: new(2)}))
-	s.rebalance()
+	c.old = store.NewMemory()
+	require.NoError(c.t, errors.Join(c.manager.Backup(c.t.Context(), &backup), store.Restore(c.t.Context(), &backup, c.old)))
+	require.NoError(c.t, c.manager.EditNode(c.t.Context(), "n0", rebalance.NodeEdit{Weight: new(2)}))
+	c.rebalance()
 }
 
-func (s *site) lose() {
-	require.NoError(s.t, s.manager.Close(s.t.Context()))
-	s.stop["n1"]()
-	s.stop["n2"]()
-	s.config.Store = store.NewMemory()
+func (c *testCluster) lose() {
+	require.NoError(c.t, c.manager.Close(c.t.Context()))
+	c.stop["n1"]()
+	c.stop["n2"]()
+	c.config.Store = store.NewMemory()
 }
 
 // recover requires that exactly the forecast vbuckets lose their document, and that the status names them. It returns their number.
-func (s *site) recover(forecast map[string]Bucket) (count int) {
-	require.NoError(s.t, Run(s.t.Context(), s.config, s.old, s.survivors))
-	s.config.Nodes = nil
-	s.open(s.config)
-	s.rebalance()
-	status, err := s.manager.Status(s.t.Context())
-	require.NoError(s.t, err)
-	require.Len(s.t, status.Members, len(s.survivors))
-	require.Len(s.t, status.Buckets, len(s.buckets))
+func (c *testCluster) recover(forecast map[string]Bucket) (count int) {
+	require.NoError(c.t, Run(c.t.Context(), c.config, c.old, c.survivors))
+	c.config.Nodes = nil
+	c.open(c.config)
+	c.rebalance()
+	status, err := c.manager.Status(c.t.Context())
+	require.NoError(c.t, err)
+	require.Len(c.t, status.Members, len(c.survivors))
+	require.Len(c.t, status.Buckets, len(c.buckets))
 	for _, b := range status.Buckets {
-		s.eachActive(b.Name, func(engine *kv.Client, vb uint16) {
+		c.eachActive(b.Name, func(engine *kv.Client, vb uint16) {
 			emptied := forecast[b.Name].best[vb] == noCopy
-			if _, err := engine.Get(s.t.Context(), vb, "key"); emptied {
+			if _, err := engine.Get(c.t.Context(), vb, "key"); emptied {
 				count++
-				require.ErrorIs(s.t, err, mcbp.StatusKeyNotFound, "vb %d", vb)
+				require.ErrorIs(c.t, err, mcbp.StatusKeyNotFound, "vb %d", vb)
 			} else {
-				require.NoError(s.t, err, "vb %d", vb)
+				require.NoError(c.t, err, "vb %d", vb)
 			}
 			losses := slices.DeleteFunc(slices.Clone(b.Losses), func(l rebalance.PossibleLoss) bool { return !slices.Contains(l.VBuckets, vb) })
-			require.Len(s.t, losses, 1, "vb %d", vb)
-			assert.Equal(s.t, emptied, losses[0].Emptied, "vb %d", vb)
+			require.Len(c.t, losses, 1, "vb %d", vb)
+			assert.Equal(c.t, emptied, losses[0].Emptied, "vb %d", vb)
 		})
 	}
 	return count
 }
 
-func (s *site) forecast() map[string]Bucket {
-	forecast, err := Forecast(s.t.Context(), s.config, s.old, s.survivors)
-	require.NoError(s.t, err)
+func (c *testCluster) forecast() map[string]Bucket {
+	forecast, err := Forecast(c.t.Context(), c.config, c.old, c.survivors)
+	require.NoError(c.t, err)
 	return forecast
 }
 
@@ -161,23 +163,23 @@ func TestARecoveryLosesOnlyTheForecastData(t *testing.T) {
 	long.Only(t)
 	for name, story := range map[string]struct {
 		nodes, replicas, emptied int
-		before                   func(*site)
+		before                   func(*testCluster)
 		restarts                 bool
 	}{
 		"one replica":                {nodes: 3, replicas: 1, emptied: 4},
 		"two replicas":               {nodes: 3, replicas: 2},
 		"two survivors":              {nodes: 4, replicas: 1, emptied: 2},
 		"the survivor has restarted": {nodes: 3, replicas: 1, emptied: 4, restarts: true},
-		"no store":                   {nodes: 3, replicas: 1, emptied: 4, before: func(s *site) { s.old = store.NewMemory() }},
-		"a backup lacks a bucket":    {nodes: 3, replicas: 1, before: func(s *site) { s.outdate(); s.create("carts", 2) }},
-		"a backup, and a restart":    {nodes: 3, replicas: 1, before: (*site).outdate, restarts: true},
-		"the survivor was failed over": {nodes: 3, replicas: 1, emptied: 4, before: func(s *site) {
-			s.complete(s.manager.GracefulFailover(s.t.Context(), []string{"n0"}))
+		"no store":                   {nodes: 3, replicas: 1, emptied: 4, before: func(c *testCluster) { c.old = store.NewMemory() }},
+		"a backup lacks a bucket":    {nodes: 3, replicas: 1, before: func(c *testCluster) { c.outdate(); c.create("carts", 2) }},
+		"a backup, and a restart":    {nodes: 3, replicas: 1, before: (*testCluster).outdate, restarts: true},
+		"the survivor was failed over": {nodes: 3, replicas: 1, emptied: 4, before: func(c *testCluster) {
+			c.complete(c.manager.GracefulFailover(c.t.Context(), []string{"n0"}))
 		}},
-		"a rebalance was running": {nodes: 3, replicas: 2, before: func(s *site) {
-			require.NoError(s.t, s.manager.EditNode(s.t.Context(), "n0", rebalance.NodeEdit{Weight: new(4)}))
-			run, err := s.manager.Rebalance(s.t.Context(), rebalance.Request{})
-			require.NoError(s.t, err)
+		"a rebalance was running": {nodes: 3, replicas: 2, before: func(c *testCluster) {
+			require.NoError(c.t, c.manager.EditNode(c.t.Context(), "n0", rebalance.NodeEdit{Weight: new(4)}))
+			run, err := c.manager.Rebalance(c.t.Context(), rebalance.Request{})
+			require.NoError(c.t, err)
 			for progress := range run.Progress() {
 				if progress.MovesPlanned > 0 {
 					break
@@ -187,19 +189,19 @@ func TestARecoveryLosesOnlyTheForecastData(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := newSite(t, story.nodes, story.replicas)
+				c := newTestCluster(t, story.nodes, story.replicas)
 				if story.before != nil {
-					story.before(s)
+					story.before(c)
 				}
-				s.lose()
-				forecast := s.forecast()
+				c.lose()
+				forecast := c.forecast()
 				if story.restarts {
-					s.stop["n0"]()
-					s.start("n0")
-					assert.Contains(t, fmt.Sprint(s.forecast()["orders"].Lines()), "4 of 12 vbuckets have no copy left")
-					assert.Contains(t, fmt.Sprint(s.forecast()["orders"].Lines()), "rely on the stored map")
+					c.stop["n0"]()
+					c.start("n0")
+					assert.Contains(t, fmt.Sprint(c.forecast()["orders"].Lines()), "4 of 12 vbuckets have no copy left")
+					assert.Contains(t, fmt.Sprint(c.forecast()["orders"].Lines()), "rely on the stored map")
 				}
-				assert.Equal(t, story.emptied, s.recover(forecast))
+				assert.Equal(t, story.emptied, c.recover(forecast))
 			})
 		})
 	}
@@ -210,22 +212,22 @@ func TestASurvivorHasSeenALaterTerm(t *testing.T) {
 	long.Only(t)
 	for _, restarts := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			s := newSite(t, 3, 1)
-			s.outdate()
-			require.NoError(t, s.manager.Close(t.Context()))
-			buckets, err := store.NewBuckets(t.Context(), s.config.Store)
+			c := newTestCluster(t, 3, 1)
+			c.outdate()
+			require.NoError(t, c.manager.Close(t.Context()))
+			buckets, err := store.NewBuckets(t.Context(), c.config.Store)
 			require.NoError(t, err)
 			_, err = buckets.Renew(t.Context(), uint64(time.Now().Add(24*time.Hour).Unix()))
 			require.NoError(t, err)
-			s.open(s.config)
-			s.rebalance()
-			s.lose()
-			forecast := s.forecast()
+			c.open(c.config)
+			c.rebalance()
+			c.lose()
+			forecast := c.forecast()
 			if restarts {
-				s.stop["n0"]()
-				s.start("n0")
+				c.stop["n0"]()
+				c.start("n0")
 			}
-			assert.Zero(t, s.recover(forecast))
+			assert.Zero(t, c.recover(forecast))
 		})
 	}
 }
@@ -234,30 +236,30 @@ func TestASurvivorHasSeenALaterTerm(t *testing.T) {
 func TestASecondRecoveryFollowsBeforeAnyRebalance(t *testing.T) {
 	long.Only(t)
 	synctest.Test(t, func(t *testing.T) {
-		s := newSite(t, 3, 1)
-		s.lose()
-		forecast := s.forecast()
-		require.NoError(t, Run(t.Context(), s.config, s.old, s.survivors))
-		s.old, s.config.Store = s.config.Store, store.NewMemory()
-		assert.Equal(t, 4, s.recover(forecast))
-		lost, err := ReadLost(t.Context(), s.config.Store)
+		c := newTestCluster(t, 3, 1)
+		c.lose()
+		forecast := c.forecast()
+		require.NoError(t, Run(t.Context(), c.config, c.old, c.survivors))
+		c.old, c.config.Store = c.config.Store, store.NewMemory()
+		assert.Equal(t, 4, c.recover(forecast))
+		lost, err := ReadLost(t.Context(), c.config.Store)
 		require.NoError(t, err)
 		assert.Equal(t, []string{"n1", "n2"}, settings.NamesOf(lost.Nodes), "they are still watched")
 	})
 }
 
-// dying is a store that accepts only a limited number of writes.
-type dying struct {
+// failingStore is a store that accepts only a limited number of writes.
+type failingStore struct {
 	store.Store
 
 	left atomic.Int64
 }
 
-func (d *dying) CompareAndSet(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
-	if d.left.Add(-1) < 0 {
+func (s *failingStore) CompareAndSet(ctx context.Context, key string, value []byte, revision uint64) (uint64, error) {
+	if s.left.Add(-1) < 0 {
 		return 0, errors.New("interrupted")
 	}
-	return d.Store.CompareAndSet(ctx, key, value, revision)
+	return s.Store.CompareAndSet(ctx, key, value, revision)
 }
 
 func TestARecoveryIsInterruptedAtAnyPointAndRepeated(t *testing.T) {
@@ -265,16 +267,16 @@ func TestARecoveryIsInterruptedAtAnyPointAndRepeated(t *testing.T) {
 	for writes, done := int64(0), false; !done; writes++ {
 		synctest.Test(t, func(t *testing.T) {
 			t.Log("writes:", writes)
-			s := newSite(t, 3, 1)
-			s.lose()
-			forecast, config, short := s.forecast(), s.config, &dying{Store: s.config.Store}
+			c := newTestCluster(t, 3, 1)
+			c.lose()
+			forecast, config, short := c.forecast(), c.config, &failingStore{Store: c.config.Store}
 			short.left.Store(writes)
 			config.Store = short
-			err := Run(t.Context(), config, s.old, s.survivors)
+			err := Run(t.Context(), config, c.old, c.survivors)
 			if done = short.left.Load() >= 0; done {
 				require.NoError(t, err)
 			}
-			require.Equal(t, 4, s.recover(forecast))
+			require.Equal(t, 4, c.recover(forecast))
 		})
 	}
 }

@@ -109,8 +109,8 @@ func (a *access) caller(r *http.Request) (found caller, known bool) {
 	return found, known
 }
 
-// encrypted adds TLS to a listener if the configuration wants it, always with the latest certificate.
-func (m *Manager) encrypted(listener net.Listener) net.Listener {
+// withTLS adds TLS to a listener if the configuration wants it, always with the latest certificate.
+func (m *Manager) withTLS(listener net.Listener) net.Listener {
 	if m.access.Load().tls == nil {
 		return listener
 	}
@@ -130,15 +130,15 @@ type wrongTokenLog struct {
 	count int
 }
 
-func (s *wrongTokenLog) record(log *slog.Logger, from string, now time.Time) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.count++
-	if now.Before(s.next) {
+func (l *wrongTokenLog) record(log *slog.Logger, from string, now time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.count++
+	if now.Before(l.next) {
 		return
 	}
-	log.Warn("wrong_token", "from", from, "times", s.count)
-	s.next, s.count = now.Add(time.Minute), 0
+	log.Warn("wrong_token", "from", from, "times", l.count)
+	l.next, l.count = now.Add(time.Minute), 0
 }
 
 // serverLog receives an HTTP server's error log. Anybody who can reach the address can cause TLS handshake errors, so those must not fill the log.

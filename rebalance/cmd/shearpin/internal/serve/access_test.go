@@ -60,22 +60,22 @@ control:
 	return manager, c, trust
 }
 
-// locked is a buffer that several goroutines write to.
-type locked struct {
+// syncBuffer is a buffer that several goroutines write to.
+type syncBuffer struct {
 	mu sync.Mutex
 	*bytes.Buffer
 }
 
-func (l *locked) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.Buffer.Write(p)
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.Buffer.Write(p)
 }
 
-func (l *locked) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.Buffer.String()
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.Buffer.String()
 }
 
 // codeOf is the code of the problem that a request ran into.
@@ -93,7 +93,7 @@ func codeOf(t *testing.T, api *client.Client, method, path string) string {
 
 func TestEachTokenGrantsOnlyItsRole(t *testing.T) {
 	testlong.Only(t)
-	log := &locked{Buffer: &bytes.Buffer{}}
+	log := &syncBuffer{Buffer: &bytes.Buffer{}}
 	manager, c, trust := guarded(t, slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))
 	as := func(token string) *client.Client { return client.NewTLSClient(manager.Addr(), token, trust) }
 	for _, route := range serve.Routes() {
@@ -135,12 +135,12 @@ func TestEachTokenGrantsOnlyItsRole(t *testing.T) {
 	renewed := certified(t, dir)
 	assert.Empty(t, codeOf(t, client.NewTLSClient(manager.Addr(), token, renewed), http.MethodGet, "/metrics"))
 
-	said := log.String()
-	assert.Equal(t, 1, strings.Count(said, "msg=wrong_token"), "however many there were")
-	assert.Contains(t, said, `who=grafana from=127.0.0.1:`)
-	assert.Contains(t, said, `the token \"grafana\" has the role read; this needs admin`)
+	output := log.String()
+	assert.Equal(t, 1, strings.Count(output, "msg=wrong_token"), "however many there were")
+	assert.Contains(t, output, `who=grafana from=127.0.0.1:`)
+	assert.Contains(t, output, `the token \"grafana\" has the role read; this needs admin`)
 	for _, secret := range []string{token, readerToken, "another-token-of-its-own"} {
-		assert.NotContains(t, said, secret)
+		assert.NotContains(t, output, secret)
 	}
 }
 

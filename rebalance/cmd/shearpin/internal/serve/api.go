@@ -141,7 +141,7 @@ func (m *Manager) handler() http.Handler {
 		switch {
 		case route.serve != nil:
 		case route.role == admin:
-			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.audited(route.json)))
+			route.serve = m.unlessClosing(answer(route.timeout, route.status, m.withAudit(route.json)))
 		default:
 			route.serve = answer(route.timeout, route.status, route.json)
 		}
@@ -166,7 +166,7 @@ func healthz(context.Context, *http.Request) (map[string]string, error) {
 // unlessClosing refuses requests that change something while the manager closes.
 func (m *Manager) unlessClosing(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if closed(m.closing) {
+		if isClosed(m.closing) {
 			refuse(w, errClosing)
 			return
 		}
@@ -174,8 +174,8 @@ func (m *Manager) unlessClosing(next http.HandlerFunc) http.HandlerFunc {
 	}
 }
 
-// closed reports whether a channel is closed.
-func closed(c <-chan struct{}) bool {
+// isClosed reports whether a channel is closed.
+func isClosed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true
@@ -240,7 +240,7 @@ func read[T any](r *http.Request) (in T, err error) {
 	if err := decoder.Decode(&in); errors.Is(err, io.EOF) {
 		return in, nil
 	} else if err != nil {
-		return in, unreadable(err)
+		return in, decodeError(err)
 	}
 	if _, err := decoder.Token(); !errors.Is(err, io.EOF) {
 		return in, &client.Problem{Code: client.CodeBadRequest, Text: "body: unexpected data after the JSON value"}
@@ -248,8 +248,8 @@ func read[T any](r *http.Request) (in T, err error) {
 	return in, nil
 }
 
-// unreadable says why a body could not be decoded.
-func unreadable(err error) error {
+// decodeError says why a body could not be decoded.
+func decodeError(err error) error {
 	if as[*http.MaxBytesError](err) {
 		return err
 	}

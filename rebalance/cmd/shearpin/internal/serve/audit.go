@@ -14,9 +14,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/cmd/shearpin/internal/web"
 )
 
-// audited wraps the handler of a request that changes something: afterwards the log and the event log say who sent the request,
+// withAudit wraps the handler of a request that changes something: afterwards the log and the event log say who sent the request,
 // why, and how it ended. The reports of rebalances and failovers that follow from it say who and why too.
-func (m *Manager) audited(w jsonHandler) jsonHandler {
+func (m *Manager) withAudit(w jsonHandler) jsonHandler {
 	do := w.do
 	w.do = func(ctx context.Context, r *http.Request) (any, error) {
 		c, reason := callerOf(ctx), strings.ToValidUTF8(r.URL.Query().Get(client.ReasonKey), "\uFFFD")
@@ -37,13 +37,13 @@ const maxAudited = 1000
 
 // audit writes one entry of the audit.
 func (m *Manager) audit(c caller, what, reason string, err error) {
-	entry := rebalance.Audit{Who: c.who, From: c.from, What: what, Reason: cut(reason, maxAudited), Err: err, At: time.Now()}
+	entry := rebalance.Audit{Who: c.who, From: c.from, What: what, Reason: truncate(reason, maxAudited), Err: err, At: time.Now()}
 	fields := []any{"who", entry.Who, "from", entry.From, "what", entry.What, "reason", entry.Reason}
 	if err != nil {
 		fields = append(fields, "err", err)
 	}
 	m.log.Info("audit", fields...)
-	if closed(m.leads) {
+	if isClosed(m.leads) {
 		m.cluster.Events().Publish(entry)
 	}
 }
@@ -66,13 +66,13 @@ func (b *auditedBody) Read(p []byte) (int, error) {
 func describe(r *http.Request, body *auditedBody) string {
 	what := r.Method + " " + r.URL.EscapedPath()
 	if body != nil && body.parsed && len(body.start) > 0 {
-		what += " " + strings.Join(strings.Fields(cut(string(body.start), maxAudited)), " ")
+		what += " " + strings.Join(strings.Fields(truncate(string(body.start), maxAudited)), " ")
 	}
 	return what
 }
 
-// cut shortens a text to at most limit bytes.
-func cut(text string, limit int) string {
+// truncate shortens a text to at most limit bytes.
+func truncate(text string, limit int) string {
 	text = strings.ToValidUTF8(text, "\uFFFD")
 	if len(text) <= limit {
 		return text

@@ -14,10 +14,10 @@ import (
 )
 
 // audits are the entries of the audit so far.
-func (s *site) audits() (entries []rebalance.LoggedEvent) {
-	s.t.Helper()
-	for event, err := range s.client.Events(s.t.Context(), 0, false) {
-		require.NoError(s.t, err)
+func (m *testManager) audits() (entries []rebalance.LoggedEvent) {
+	m.t.Helper()
+	for event, err := range m.client.Events(m.t.Context(), 0, false) {
+		require.NoError(m.t, err)
 		if event.Type == "audit" {
 			entries = append(entries, event)
 		}
@@ -26,22 +26,22 @@ func (s *site) audits() (entries []rebalance.LoggedEvent) {
 }
 
 func TestTheAuditRecordsWhoChangedWhatAndWhy(t *testing.T) {
-	s := newSite(t, "")
+	m := newTestManager(t, "")
 	const odd = "disk \"full\" & 100 %\n\x1b[31m=?#ä"
-	status, _ := s.send(http.MethodPut, "/api/v1/throttle?reason="+url.QueryEscape(odd), `{ "moves_per_node": 2 }`, nil)
+	status, _ := m.send(http.MethodPut, "/api/v1/throttle?reason="+url.QueryEscape(odd), `{ "moves_per_node": 2 }`, nil)
 	require.Equal(t, http.StatusOK, status)
-	status, _ = s.send(http.MethodPost, "/api/v1/failover", `{"nodes": ["n7"], "who": "mallory", "reason": "x"}`, nil)
+	status, _ = m.send(http.MethodPost, "/api/v1/failover", `{"nodes": ["n7"], "who": "mallory", "reason": "x"}`, nil)
 	require.Equal(t, http.StatusNotFound, status)
-	status, _ = s.send(http.MethodPost, "/api/v1/nodes", `{"name": "n2", "password": "hunter2"}`, nil)
+	status, _ = m.send(http.MethodPost, "/api/v1/nodes", `{"name": "n2", "password": "hunter2"}`, nil)
 	require.Equal(t, http.StatusBadRequest, status)
-	status, answer := s.send(http.MethodPost, "/api/v1/janitor?reason="+strings.Repeat("x", 1001), "", nil)
+	status, answer := m.send(http.MethodPost, "/api/v1/janitor?reason="+strings.Repeat("x", 1001), "", nil)
 	require.Equal(t, http.StatusBadRequest, status)
 	assert.Contains(t, answer, `"field":"reason"`)
-	s.client = s.client.WithReason(odd)
-	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, nil))
+	m.client = m.client.WithReason(odd)
+	require.NoError(t, m.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
+	require.NoError(t, m.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, nil))
 
-	entries := s.audits()
+	entries := m.audits()
 	require.Len(t, entries, 4)
 	for i, want := range []struct{ who, from, what, reason, cause string }{
 		{"admin", "127.0.0.1:", `PUT /api/v1/throttle { "moves_per_node": 2 }`, odd, ""},

@@ -106,7 +106,7 @@ func (m *Manager) promote(ctx context.Context, r *http.Request, in client.Promot
 	return in, m.cluster.Promote(ctx, r.PathValue("name"), in.VB, in.Node)
 }
 
-// promoteKept makes kept copies active.
+// promoteKept makes diverged copies active.
 func (m *Manager) promoteKept(ctx context.Context, r *http.Request, in rebalance.KeptPromotion) (rebalance.Divergence, error) {
 	return m.cluster.PromoteKept(ctx, r.PathValue("name"), in)
 }

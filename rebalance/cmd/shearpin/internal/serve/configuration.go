@@ -41,14 +41,14 @@ func (c *configuration) snapshot() (*config.Config, client.Configuration) {
 	return c.file, c.status
 }
 
-// refused notes why the file was not accepted.
-func (c *configuration) refused(mistakes []string) {
+// recordRejection notes why the file was not accepted.
+func (c *configuration) recordRejection(validationErrors []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.status.Errors = mistakes
+	c.status.Errors = validationErrors
 }
 
-func (c *configuration) accepted(file *config.Config, restart, errs []string) {
+func (c *configuration) recordAcceptance(file *config.Config, restart, errs []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.file = file
@@ -58,14 +58,14 @@ func (c *configuration) accepted(file *config.Config, restart, errs []string) {
 // status returns the status of the cluster and of its configuration.
 func (m *Manager) status(ctx context.Context, _ *http.Request) (client.Status, error) {
 	status, err := m.cluster.Status(ctx)
-	file, is := m.configuration.snapshot()
-	is.Differences = file.Compare(status.Members, status.Buckets)
-	is.Missing = m.missingBuckets(file, status.Buckets)
-	is.Expiring = m.expiring()
+	file, configuration := m.configuration.snapshot()
+	configuration.Differences = file.Compare(status.Members, status.Buckets)
+	configuration.Missing = m.missingBuckets(file, status.Buckets)
+	configuration.Expiring = m.expiryWarnings()
 	if m.isCreating() {
-		is.Differences = slices.DeleteFunc(is.Differences, missingBucket)
+		configuration.Differences = slices.DeleteFunc(configuration.Differences, missingBucket)
 	}
-	return client.Status{Status: status, Configuration: is, Managers: m.managers.Load().withAge(), Release: release.Name}, err
+	return client.Status{Status: status, Configuration: configuration, Managers: m.managers.Load().withAge(), Release: release.Name}, err
 }
 
 // Reload reads the configuration again and applies what can change while the manager runs, as on SIGHUP. An invalid file changes nothing; its validation errors are returned as a *[client.Problem].
@@ -92,9 +92,9 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	defer context.AfterFunc(m.life, cancel)() //nolint:contextcheck // only closing the manager cancels the reload
 	file, _, err := config.Check(m.config.Path)
 	if err != nil {
-		mistakes := strings.Split(err.Error(), "\n")
-		m.configuration.refused(mistakes)
-		m.log.Warn("configuration_refused", "file", m.config.Path, "errors", mistakes)
+		validationErrors := strings.Split(err.Error(), "\n")
+		m.configuration.recordRejection(validationErrors)
+		m.log.Warn("configuration_refused", "file", m.config.Path, "errors", validationErrors)
 		return client.Reloaded{}, &client.Problem{
 			Code: client.CodeBadConfig, Text: "the configuration is unchanged, because the file has errors:\n" + err.Error(),
 		}
@@ -103,7 +103,7 @@ func (m *Manager) reloadFile(ctx context.Context) (client.Reloaded, error) {
 	changed, _ := before.Changes(file)
 	_, restart := m.config.Changes(file)
 	errs := m.apply(ctx, before, file)
-	m.configuration.accepted(file, restart, errs)
+	m.configuration.recordAcceptance(file, restart, errs)
 	m.log.Info("configuration_reloaded", "file", m.config.Path, "changed", changed, "restart", restart, "errors", errs)
 	m.logDifferences(ctx)
 	return client.Reloaded{Changed: slices.Concat([]string{}, changed), Restart: restart, Errors: errs}, nil
@@ -129,7 +129,7 @@ func (m *Manager) apply(ctx context.Context, before, file *config.Config) (errs 
 		}
 		note(m.loadAccess(&callers))
 	}
-	if !closed(m.leads) {
+	if !isClosed(m.leads) {
 		return errs // the rest is applied when this manager becomes the leader
 	}
 	options, err := file.Cluster(m.log)
@@ -161,7 +161,7 @@ func (m *Manager) hasNodesOf(ctx context.Context, file *config.Config) bool {
 }
 
 // newBuckets returns the buckets to create after a reload. A missing bucket that the previous configuration also had was deleted by a command, unless its
-// creation is still under way.
+// creation is still in progress.
 func (m *Manager) newBuckets(before, file *config.Config) []rebalance.BucketConfig {
 	creating := m.isCreating()
 	return slices.DeleteFunc(file.BucketConfigs(), func(b rebalance.BucketConfig) bool {

@@ -23,64 +23,64 @@ import (
 
 func TestTheConfigurationIsReadAgain(t *testing.T) {
 	testlong.Only(t)
-	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
-	s.ready()
-	s.close()
+	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
+	m.ready()
+	m.close()
 	level := new(slog.LevelVar)
 	var err error
-	s.manager, err = serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), level)
+	m.manager, err = serve.Start(t.Context(), m.config, slog.New(slog.DiscardHandler), level)
 	require.NoError(t, err)
 	status := func() (c client.Configuration, cluster rebalance.Status) {
 		var status client.Status
-		require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
+		require.NoError(t, m.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
 		return status.Configuration, status.Status
 	}
-	save := func(text string) { require.NoError(t, os.WriteFile(s.config.Path, []byte(text), 0o600)) }
-	is, _ := status()
-	assert.Equal(t, client.Configuration{File: s.config.Path, Read: is.Read}, is)
+	save := func(text string) { require.NoError(t, os.WriteFile(m.config.Path, []byte(text), 0o600)) }
+	configuration, _ := status()
+	assert.Equal(t, client.Configuration{File: m.config.Path, Read: configuration.Read}, configuration)
 
 	// An invalid file changes nothing.
-	save(s.text + "log: {level: debug}\nverify: all\n")
-	_, err = s.manager.Reload(t.Context())
+	save(m.text + "log: {level: debug}\nverify: all\n")
+	_, err = m.manager.Reload(t.Context())
 	problem := &client.Problem{}
 	require.ErrorAs(t, err, &problem)
 	assert.Equal(t, client.CodeBadConfig, problem.Code)
 	assert.Equal(t, slog.LevelInfo, level.Level())
-	is, _ = status()
-	require.Len(t, is.Errors, 1)
-	assert.Contains(t, is.Errors[0], `verify: "all" must be seqnos or data`)
+	configuration, _ = status()
+	require.Len(t, configuration.Errors, 1)
+	assert.Contains(t, configuration.Errors[0], `verify: "all" must be seqnos or data`)
 
 	// Reloadable keys take effect; the others are listed until the restart.
 	const newToken = "fedcba9876543210"
-	require.NoError(t, os.WriteFile(filepath.Join(s.dir, "new"), []byte(newToken), 0o600))
-	save(strings.Replace(s.text, "token_file: token", "token_file: new", 1) + `log: {level: debug}
+	require.NoError(t, os.WriteFile(filepath.Join(m.dir, "new"), []byte(newToken), 0o600))
+	save(strings.Replace(m.text, "token_file: token", "token_file: new", 1) + `log: {level: debug}
 throttle: {moves_per_node: 2}
 seed: 7
 buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices, vbuckets: 4}]
 `)
 	var done client.Reloaded
-	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/reload", nil, &done))
+	require.NoError(t, m.client.Do(t.Context(), http.MethodPost, client.Prefix+"/reload", nil, &done))
 	assert.Equal(t, client.Reloaded{Changed: []string{"buckets", "throttle.moves_per_node", "control.token_file", "log.level"}, Restart: []string{"seed"}}, done)
 	assert.Equal(t, slog.LevelDebug, level.Level())
-	assert.Equal(t, 2, s.manager.Cluster().Throttle().MovesPerNode)
-	code, _ := s.send(http.MethodGet, "/api/v1/status", "", nil)
+	assert.Equal(t, 2, m.manager.Cluster().Throttle().MovesPerNode)
+	code, _ := m.send(http.MethodGet, "/api/v1/status", "", nil)
 	assert.Equal(t, http.StatusUnauthorized, code, "the old token")
 	require.Eventually(t, func() bool { _, cluster := status(); return len(cluster.Buckets) == 2 }, within, time.Millisecond)
 
 	// Changes made by commands stay, and are listed as differences with advice.
-	save(strings.Replace(s.text, "store:", "  - {name: n6, addr: \"127.0.0.1:1\"}\nstore:", 1) + "buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}]\n")
-	_, err = s.manager.Reload(t.Context())
+	save(strings.Replace(m.text, "store:", "  - {name: n6, addr: \"127.0.0.1:1\"}\nstore:", 1) + "buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}]\n")
+	_, err = m.manager.Reload(t.Context())
 	require.NoError(t, err)
 	_, cluster := status()
 	require.Len(t, cluster.Members, 3)
-	s.ready()
-	require.NoError(t, s.manager.Cluster().RemoveNode(t.Context(), "n6"))
-	require.NoError(t, s.manager.Cluster().AddNode(t.Context(), rebalance.Node{Name: "n7", Addr: "127.0.0.1:2"}))
-	_, err = s.manager.Reload(t.Context())
+	m.ready()
+	require.NoError(t, m.manager.Cluster().RemoveNode(t.Context(), "n6"))
+	require.NoError(t, m.manager.Cluster().AddNode(t.Context(), rebalance.Node{Name: "n7", Addr: "127.0.0.1:2"}))
+	_, err = m.manager.Reload(t.Context())
 	require.NoError(t, err)
-	is, _ = status()
+	configuration, _ = status()
 	var texts []string
-	for _, d := range is.Differences {
+	for _, d := range configuration.Differences {
 		texts = append(texts, fmt.Sprintf("%d %s: %s", d.Line, d.Field, d.Text))
 	}
 	assert.Equal(t, []string{
@@ -94,41 +94,41 @@ buckets: [{name: orders, vbuckets: 8, replicas: 2, quota: 1GiB}, {name: invoices
 
 // At the start, a bucket of another manager is fatal. A running manager must keep serving its other buckets.
 func TestReloadingABucketOfAnotherManagerIsNotFatal(t *testing.T) {
-	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
-	s.ready()
-	s.close()
-	require.NoError(t, os.Remove(filepath.Join(s.dir, "s.db")))
-	config, err := config.Parse(s.config.Path, []byte(s.text))
+	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
+	m.ready()
+	m.close()
+	require.NoError(t, os.Remove(filepath.Join(m.dir, "s.db")))
+	config, err := config.Parse(m.config.Path, []byte(m.text))
 	require.NoError(t, err)
 	refused := make(chan struct{}, 100)
-	s.manager, err = serve.Start(t.Context(), config, slog.New(noticed{slog.DiscardHandler, "bucket_not_created", refused}), nil)
+	m.manager, err = serve.Start(t.Context(), config, slog.New(logWatcher{slog.DiscardHandler, "bucket_not_created", refused}), nil)
 	require.NoError(t, err)
-	s.ready()
-	require.NoError(t, os.WriteFile(config.Path, []byte(s.text+"buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n"), 0o600))
-	_, err = s.manager.Reload(t.Context())
+	m.ready()
+	require.NoError(t, os.WriteFile(config.Path, []byte(m.text+"buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n"), 0o600))
+	_, err = m.manager.Reload(t.Context())
 	require.NoError(t, err)
 	select {
 	case <-refused:
-	case err := <-s.manager.Failed():
+	case err := <-m.manager.Failed():
 		require.NoError(t, err)
 	case <-time.After(within):
 		require.Fail(t, "nobody says that the bucket is another manager's")
 	}
 }
 
-// noticed signals seen when a message appears in the log.
-type noticed struct {
+// logWatcher signals seen when a message appears in the log.
+type logWatcher struct {
 	slog.Handler
 	message string
 	seen    chan<- struct{}
 }
 
-func (n noticed) Enabled(context.Context, slog.Level) bool { return true }
-func (n noticed) WithAttrs([]slog.Attr) slog.Handler       { return n }
-func (n noticed) WithGroup(string) slog.Handler            { return n }
-func (n noticed) Handle(_ context.Context, r slog.Record) error {
-	if r.Message == n.message {
-		n.seen <- struct{}{}
+func (w logWatcher) Enabled(context.Context, slog.Level) bool { return true }
+func (w logWatcher) WithAttrs([]slog.Attr) slog.Handler       { return w }
+func (w logWatcher) WithGroup(string) slog.Handler            { return w }
+func (w logWatcher) Handle(_ context.Context, r slog.Record) error {
+	if r.Message == w.message {
+		w.seen <- struct{}{}
 	}
 	return nil
 }

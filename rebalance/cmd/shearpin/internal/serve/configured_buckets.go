@@ -20,8 +20,8 @@ import (
 // This file creates the configured buckets, and reports those that do not exist yet. Without them, a cluster has nothing to rebalance and
 // looks balanced, so callers must learn that they are missing.
 
-// creating is the bucket that is being created, and why that has failed so far.
-type creating struct {
+// pendingBucket is the bucket that is being created, and why that has failed so far.
+type pendingBucket struct {
 	bucket string
 	err    error
 }
@@ -169,14 +169,14 @@ func (m *Manager) startCreating(buckets []rebalance.BucketConfig) {
 func (m *Manager) isCreating() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return !closed(m.creationDone)
+	return !isClosed(m.creationDone)
 }
 
 // createBuckets creates missing buckets, each as soon as all nodes allow it. It reports whether all of them exist.
 func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketConfig) bool {
 	for i, bucket := range buckets {
 		logged := ""
-		m.creating.Store(&creating{bucket: bucket.Name})
+		m.creating.Store(&pendingBucket{bucket: bucket.Name})
 		for pause := firstCreateDelay; ; pause = min(2*pause, maxCreateDelay) {
 			err := m.createConfigured(ctx, bucket)
 			if errors.Is(err, store.ErrConflict) {
@@ -191,11 +191,11 @@ func (m *Manager) createBuckets(ctx context.Context, buckets []rebalance.BucketC
 			if ctx.Err() != nil {
 				return false
 			}
-			if as[*rebalance.BucketTakenError](err) && !closed(m.ready) {
+			if as[*rebalance.BucketTakenError](err) && !isClosed(m.ready) {
 				m.fail(err) // two managers must not manage the same nodes
 				return false
 			}
-			m.creating.Store(&creating{bucket.Name, err})
+			m.creating.Store(&pendingBucket{bucket.Name, err})
 			if text := err.Error(); text != logged {
 				logged = text
 				m.log.Warn("bucket_not_created", "bucket", bucket.Name, "err", err)

@@ -71,7 +71,7 @@ func (m *Manager) diagnose(w http.ResponseWriter, r *http.Request) {
 			refuse(w, err)
 			return
 		}
-		w.Header().Set(client.IncompleteHeader, strconv.QuoteToASCII(cut(string(hide([]byte(err.Error()))), maxAudited)))
+		w.Header().Set(client.IncompleteHeader, strconv.QuoteToASCII(truncate(string(hide([]byte(err.Error()))), maxAudited)))
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")

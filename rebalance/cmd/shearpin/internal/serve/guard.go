@@ -129,7 +129,7 @@ func (m *Manager) listen(ctx context.Context) (all []*guard, err error) {
 		if err != nil {
 			return all, fmt.Errorf("control: %w", err)
 		}
-		tcp := newGuard(m.encrypted(listener), handler)
+		tcp := newGuard(m.withTLS(listener), handler)
 		tcp.access, tcp.anyHost = &m.access, c.Anywhere || c.TLS != nil
 		all, m.addr = append(all, tcp), listener.Addr().String()
 	}

@@ -30,7 +30,7 @@ func (m *Manager) startStandby(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	options.URL, options.Fitness, options.Profile = ownURL(ctx, m.config, net.InterfaceAddrs, log), m.fitness, m.profile
+	options.URL, options.Fitness, options.Profile = ownURL(ctx, m.config, net.InterfaceAddrs, log), m.checkFitness, m.profile
 	options.Waiting = func(w etcd.Wait) {
 		now := &obstacle{text: w.Leader + " leads the cluster", leader: w.URL}
 		switch listed := m.configuration.current().Managers; {
@@ -127,8 +127,8 @@ func (m *Manager) openLeased(ctx context.Context, etcdStore *etcd.Store, self cl
 	return nil
 }
 
-// storeLost reports whether the lease on the store has ended. A rebalance may fail for that reason before this manager steps down.
-func (m *Manager) storeLost() bool {
+// isStoreLost reports whether the lease on the store has ended. A rebalance may fail for that reason before this manager steps down.
+func (m *Manager) isStoreLost() bool {
 	leased, ok := m.store.(store.Leased)
 	return ok && (leased.Err() != nil || time.Now().After(leased.Until()))
 }
@@ -153,7 +153,7 @@ var standbyDiagnostics = []string{"version", "configuration", "log", "goroutines
 // onlyLeader refuses requests about the cluster while this manager does not lead.
 func (m *Manager) onlyLeader(next http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		if closed(m.leads) || slices.Contains(standbyDiagnostics, r.PathValue("part")) {
+		if isClosed(m.leads) || slices.Contains(standbyDiagnostics, r.PathValue("part")) {
 			next(w, r)
 			return
 		}
@@ -176,7 +176,7 @@ func (m *Manager) notLeader(details bool) error {
 			leader = h.leader
 		}
 	}
-	if unfit := m.fitness(); unfit != nil {
+	if unfit := m.checkFitness(); unfit != nil {
 		text += "; it is not fit to lead"
 		if details {
 			text += ": " + unfit.Error()

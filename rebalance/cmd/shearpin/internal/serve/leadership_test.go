@@ -24,8 +24,8 @@ import (
 	"github.com/shearpin/shearpin/test/support/etcdtest"
 )
 
-// several are managers with their store in etcd, and a node with its agent.
-type several struct {
+// managerGroup are managers with their store in etcd, and a node with its agent.
+type managerGroup struct {
 	t    *testing.T
 	dir  string
 	etcd *etcdtest.Server
@@ -33,84 +33,84 @@ type several struct {
 	text string
 }
 
-func newSeveral(t *testing.T) *several {
+func newSeveral(t *testing.T) *managerGroup {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "lead") //nolint:usetesting // as in newSite
+	dir, err := os.MkdirTemp("", "lead") //nolint:usetesting // as in newTestManager
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, os.RemoveAll(dir)) })
-	s := &several{t: t, dir: dir}
-	s.etcd, err = etcdtest.Start()
+	g := &managerGroup{t: t, dir: dir}
+	g.etcd, err = etcdtest.Start()
 	require.NoError(t, err)
-	t.Cleanup(s.etcd.Close)
+	t.Cleanup(g.etcd.Close)
 	node, err := kvnode.Start(kvnode.Options{Name: "n0"})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, node.Close()) })
-	s.node = node
+	g.node = node
 	agent, err := rebalance.OpenAgent(t.Context(), rebalance.AgentConfig{Node: "n0", Engine: node.Addr(), Listen: "127.0.0.1:0"})
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, agent.Close(context.Background())) })
-	s.text = fmt.Sprintf("nodes: [{name: n0, addr: %q, agent: %q}]\netcd: {endpoints: [%q], prefix: /shearpin/test}\njanitor_interval: 1h\n",
-		node.Addr(), agent.Addr(), s.etcd.URL())
-	return s
+	g.text = fmt.Sprintf("nodes: [{name: n0, addr: %q, agent: %q}]\netcd: {endpoints: [%q], prefix: /shearpin/test}\njanitor_interval: 1h\n",
+		node.Addr(), agent.Addr(), g.etcd.URL())
+	return g
 }
 
 // start starts a manager, with these buckets in its configuration.
-func (s *several) start(name string, buckets ...string) (*serve.Manager, *client.Client) {
-	s.t.Helper()
-	text := fmt.Sprintf("%scontrol: {socket: %s.sock}\nbuckets:\n", s.text, name)
+func (g *managerGroup) start(name string, buckets ...string) (*serve.Manager, *client.Client) {
+	g.t.Helper()
+	text := fmt.Sprintf("%scontrol: {socket: %s.sock}\nbuckets:\n", g.text, name)
 	for _, bucket := range buckets {
 		text += fmt.Sprintf("  - {name: %s, vbuckets: 4, replicas: 0}\n", bucket)
 	}
-	c, err := config.Parse(filepath.Join(s.dir, name+".yaml"), []byte(text))
-	require.NoError(s.t, err)
-	manager, err := serve.Start(s.t.Context(), c, slog.New(slog.DiscardHandler), nil)
-	require.NoError(s.t, err)
+	c, err := config.Parse(filepath.Join(g.dir, name+".yaml"), []byte(text))
+	require.NoError(g.t, err)
+	manager, err := serve.Start(g.t.Context(), c, slog.New(slog.DiscardHandler), nil)
+	require.NoError(g.t, err)
 	api := client.NewSocketClient(manager.Socket())
-	s.t.Cleanup(api.Close)
+	g.t.Cleanup(api.Close)
 	return manager, api
 }
 
-func (s *several) close(m *serve.Manager) {
-	s.t.Helper()
+func (g *managerGroup) close(m *serve.Manager) {
+	g.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
-	require.NoError(s.t, m.Close(ctx))
+	require.NoError(g.t, m.Close(ctx))
 }
 
-func (s *several) ready(m *serve.Manager) {
-	s.t.Helper()
+func (g *managerGroup) ready(m *serve.Manager) {
+	g.t.Helper()
 	select {
 	case <-m.Ready():
 	case err := <-m.Failed():
-		require.NoError(s.t, err)
+		require.NoError(g.t, err)
 	case <-time.After(within):
-		require.Fail(s.t, "it does not lead")
+		require.Fail(g.t, "it does not lead")
 	}
 }
 
-func (s *several) metric(c *client.Client) string {
-	s.t.Helper()
+func (g *managerGroup) metric(c *client.Client) string {
+	g.t.Helper()
 	var text strings.Builder
-	require.NoError(s.t, c.Copy(s.t.Context(), "/metrics", &text))
+	require.NoError(g.t, c.Copy(g.t.Context(), "/metrics", &text))
 	_, after, _ := strings.Cut(text.String(), "\nshearpin_leader ")
 	value, _, _ := strings.Cut(after, "\n")
 	return value
 }
 
-func (s *several) refuses(c *client.Client, method, path string) string {
-	s.t.Helper()
+func (g *managerGroup) refuses(c *client.Client, method, path string) string {
+	g.t.Helper()
 	var refused *client.Problem
-	require.ErrorAs(s.t, c.Do(s.t.Context(), method, path, nil, nil), &refused)
-	assert.Equal(s.t, client.CodeNotLeader, refused.Code)
+	require.ErrorAs(g.t, c.Do(g.t.Context(), method, path, nil, nil), &refused)
+	assert.Equal(g.t, client.CodeNotLeader, refused.Code)
 	return refused.Text
 }
 
-func (s *several) buckets(c *client.Client) (names []string) {
-	s.t.Helper()
+func (g *managerGroup) buckets(c *client.Client) (names []string) {
+	g.t.Helper()
 	var status client.Status
-	require.NoError(s.t, c.Do(s.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
-	assert.Empty(s.t, status.Configuration.Missing)
-	assert.Empty(s.t, status.Configuration.Differences)
+	require.NoError(g.t, c.Do(g.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
+	assert.Empty(g.t, status.Configuration.Missing)
+	assert.Empty(g.t, status.Configuration.Differences)
 	for _, b := range status.Buckets {
 		names = append(names, b.Name)
 	}
@@ -118,40 +118,40 @@ func (s *several) buckets(c *client.Client) (names []string) {
 }
 
 func TestOneOfSeveralManagersLeads(t *testing.T) {
-	s := newSeveral(t)
-	first, toFirst := s.start("m1", "orders")
-	s.ready(first)
-	assert.Equal(t, "1", s.metric(toFirst))
+	g := newSeveral(t)
+	first, toFirst := g.start("m1", "orders")
+	g.ready(first)
+	assert.Equal(t, "1", g.metric(toFirst))
 
-	second, toSecond := s.start("m2", "returns")
+	second, toSecond := g.start("m2", "returns")
 	require.Eventually(t, func() bool {
-		return strings.Contains(s.refuses(toSecond, http.MethodGet, "/readyz"), fmt.Sprintf("(pid %d) leads the cluster", os.Getpid()))
+		return strings.Contains(g.refuses(toSecond, http.MethodGet, "/readyz"), fmt.Sprintf("(pid %d) leads the cluster", os.Getpid()))
 	}, within, time.Millisecond)
 	require.NoError(t, toSecond.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
-	assert.Equal(t, "0", s.metric(toSecond))
-	s.refuses(toSecond, http.MethodPost, client.Prefix+"/janitor")
-	s.refuses(toSecond, http.MethodGet, client.Prefix+"/status")
-	s.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/nodes")
-	s.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/engines")
+	assert.Equal(t, "0", g.metric(toSecond))
+	g.refuses(toSecond, http.MethodPost, client.Prefix+"/janitor")
+	g.refuses(toSecond, http.MethodGet, client.Prefix+"/status")
+	g.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/nodes")
+	g.refuses(toSecond, http.MethodGet, client.Prefix+"/diagnostics/engines")
 	_, err := second.Reload(t.Context())
 	require.Error(t, err, "there is no such file")
 	both := client.NewLeaderClient(toSecond, toFirst)
-	assert.Equal(t, []string{"orders"}, s.buckets(both))
+	assert.Equal(t, []string{"orders"}, g.buckets(both))
 
-	s.close(first)
-	s.ready(second)
-	assert.Equal(t, "1", s.metric(toSecond))
-	assert.Equal(t, []string{"orders"}, s.buckets(both), "the bucket of its own configuration no longer counts")
-	s.close(second)
-	for _, key := range s.etcd.Keys() {
+	g.close(first)
+	g.ready(second)
+	assert.Equal(t, "1", g.metric(toSecond))
+	assert.Equal(t, []string{"orders"}, g.buckets(both), "the bucket of its own configuration no longer counts")
+	g.close(second)
+	for _, key := range g.etcd.Keys() {
 		assert.NotContains(t, key, "leader", "the next one could lead at once")
 	}
 }
 
 // The first leader has created only one of the buckets. The next one continues with the other.
 func TestTheNextLeaderCreatesTheBucketsThatAreLeft(t *testing.T) {
-	s := newSeveral(t)
-	require.NoError(t, s.node.CreateBucket("returns", 2)) // it is too small
+	g := newSeveral(t)
+	require.NoError(t, g.node.CreateBucket("returns", 2)) // it is too small
 	missing := func(c *client.Client) string {
 		var status client.Status
 		if c.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status) != nil || len(status.Configuration.Missing) != 1 {
@@ -160,78 +160,78 @@ func TestTheNextLeaderCreatesTheBucketsThatAreLeft(t *testing.T) {
 		return status.Configuration.Missing[0].String()
 	}
 	for _, name := range []string{"m1", "m2"} {
-		manager, api := s.start(name, "orders", "returns")
+		manager, api := g.start(name, "orders", "returns")
 		require.Eventually(t, func() bool { return strings.Contains(missing(api), "2 vbuckets") }, within, time.Millisecond, name)
-		s.close(manager)
+		g.close(manager)
 	}
 }
 
 func TestAManagerFailsWhenItLosesItsStore(t *testing.T) {
 	testlong.Only(t)
-	s := newSeveral(t)
-	manager, _ := s.start("m1", "orders")
-	s.ready(manager)
+	g := newSeveral(t)
+	manager, _ := g.start("m1", "orders")
+	g.ready(manager)
 	assert.Equal(t, time.Hour, manager.TimeToClose(time.Hour))
-	s.etcd.EndLeases()
+	g.etcd.EndLeases()
 	require.ErrorContains(t, <-manager.Failed(), "store lost")
 	assert.Equal(t, time.Second, manager.TimeToClose(time.Hour))
 	<-manager.Cluster().Done()
-	s.close(manager)
+	g.close(manager)
 }
 
 func TestAStandbyCanBeClosed(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
-	s := newSeveral(t)
-	s.etcd.Close()
-	manager, api := s.start("m1", "orders")
+	g := newSeveral(t)
+	g.etcd.Close()
+	manager, api := g.start("m1", "orders")
 	require.Eventually(t, func() bool {
-		return strings.Contains(s.refuses(api, http.MethodGet, "/readyz"), "the store is unavailable, since ")
+		return strings.Contains(g.refuses(api, http.MethodGet, "/readyz"), "the store is unavailable, since ")
 	}, within, time.Millisecond)
-	assert.NotContains(t, s.refuses(api, http.MethodGet, "/readyz"), "127.0.0.1")
-	assert.Contains(t, s.refuses(api, http.MethodGet, client.Prefix+"/status"), "127.0.0.1")
-	s.close(manager)
+	assert.NotContains(t, g.refuses(api, http.MethodGet, "/readyz"), "127.0.0.1")
+	assert.Contains(t, g.refuses(api, http.MethodGet, client.Prefix+"/status"), "127.0.0.1")
+	g.close(manager)
 }
 
 func TestTheLeaderReportsStandbysAndEtcd(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
-	s := newSeveral(t)
-	leader, api := s.start("m1", "orders")
-	s.ready(leader)
-	standby, _ := s.start("m2", "orders")
-	s.etcd.Become(etcdtest.Identity{Version: "3.5.1", Alarms: []string{"memberID:1 alarm:NOSPACE"}})
+	g := newSeveral(t)
+	leader, api := g.start("m1", "orders")
+	g.ready(leader)
+	standby, _ := g.start("m2", "orders")
+	g.etcd.Become(etcdtest.Identity{Version: "3.5.1", Alarms: []string{"memberID:1 alarm:NOSPACE"}})
 	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		status, err := api.Status(t.Context())
 		require.NoError(c, err)
 		assert.Len(c, status.Managers.Standbys, 1)
 		assert.Equal(c, []client.EtcdMember{
-			{Endpoint: s.etcd.URL(), Version: "3.5.1", Problem: "it reports: memberID:1 alarm:NOSPACE", Full: true, Outdated: true},
+			{Endpoint: g.etcd.URL(), Version: "3.5.1", Problem: "it reports: memberID:1 alarm:NOSPACE", Full: true, Outdated: true},
 		}, status.Managers.Etcd)
 	}, within, 10*time.Millisecond)
-	s.close(standby)
-	s.close(leader)
+	g.close(standby)
+	g.close(leader)
 }
 
 func TestTheStoreOfAnotherClusterIsRefused(t *testing.T) {
-	s := newSeveral(t)
-	nodes := s.text
+	g := newSeveral(t)
+	nodes := g.text
 	for _, name := range []string{"shop", "renamed"} {
-		s.text = nodes + "name: " + name + "\n"
-		own, _ := s.start("m1", "orders")
-		s.ready(own)
-		s.close(own)
+		g.text = nodes + "name: " + name + "\n"
+		own, _ := g.start("m1", "orders")
+		g.ready(own)
+		g.close(own)
 	}
 	other := newSeveral(t)
-	other.text = strings.Replace(other.text, other.etcd.URL(), s.etcd.URL(), 1) + "name: billing\n"
+	other.text = strings.Replace(other.text, other.etcd.URL(), g.etcd.URL(), 1) + "name: billing\n"
 	stranger, _ := other.start("m1", "orders")
 	require.ErrorContains(t, <-stranger.Failed(), "if this is the right store, set `name: \"renamed\"`")
 	other.close(stranger)
 }
 
 func TestAQuotaWithoutItsUnitCreatesNoBucket(t *testing.T) {
-	s := newSeveral(t)
-	manager, api := s.start("m1", "orders", "carts, quota: 256")
+	g := newSeveral(t)
+	manager, api := g.start("m1", "orders", "carts, quota: 256")
 	require.Eventually(t, func() bool {
 		status, err := api.Status(t.Context())
 		return err == nil && strings.Contains(fmt.Sprint(status.Configuration.Missing), "256: is too small")
@@ -240,19 +240,19 @@ func TestAQuotaWithoutItsUnitCreatesNoBucket(t *testing.T) {
 	require.ErrorContains(t, err, "too small")
 	_, err = api.EditBucket(t.Context(), "orders", rebalance.BucketEdit{QuotaBytes: new(int64(256))})
 	require.ErrorContains(t, err, "too small")
-	s.close(manager)
+	g.close(manager)
 }
 
 func TestAnEphemeralBucketIsRefusedWhileAStandbyCouldNotOpenTheStore(t *testing.T) {
-	s := newSeveral(t)
-	leader, api := s.start("m1", "carts")
-	defer s.close(leader)
-	s.ready(leader)
-	standby, toStandby := s.start("m2", "carts")
-	defer s.close(standby)
-	require.Eventually(t, func() bool { return strings.Contains(s.refuses(toStandby, http.MethodGet, "/readyz"), "leads") }, within, time.Millisecond)
+	g := newSeveral(t)
+	leader, api := g.start("m1", "carts")
+	defer g.close(leader)
+	g.ready(leader)
+	standby, toStandby := g.start("m2", "carts")
+	defer g.close(standby)
+	require.Eventually(t, func() bool { return strings.Contains(g.refuses(toStandby, http.MethodGet, "/readyz"), "leads") }, within, time.Millisecond)
 	change := func(op *pb.RequestOp) {
-		_, err := s.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{op}})
+		_, err := g.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{op}})
 		require.NoError(t, err)
 	}
 	key := []byte("/shearpin/test/standbys/old")
@@ -263,7 +263,7 @@ func TestAnEphemeralBucketIsRefusedWhileAStandbyCouldNotOpenTheStore(t *testing.
 	require.ErrorContains(t, err, `bucket "sessions" can't be ephemeral until Shearpin is upgraded on the standby m3`)
 	_, err = api.CreateBucket(t.Context(), client.Bucket{Name: "orders", VBuckets: 4, Replicas: new(0)})
 	require.NoError(t, err)
-	assert.Equal(t, []string{"carts", "orders"}, s.buckets(api))
+	assert.Equal(t, []string{"carts", "orders"}, g.buckets(api))
 
 	change(&pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key}}})
 	_, err = api.CreateBucket(t.Context(), sessions)

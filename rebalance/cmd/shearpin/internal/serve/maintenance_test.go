@@ -19,19 +19,19 @@ var nothing = fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: 
 // During a maintenance window a manager creates no bucket, but it is ready if its buckets exist.
 func TestNoBucketIsCreatedDuringAMaintenanceWindow(t *testing.T) {
 	const orders = "buckets: [{name: orders, vbuckets: 4, replicas: 0}]\n"
-	s := newSite(t, orders)
-	s.ready()
-	_, err := s.manager.Cluster().StartMaintenance(t.Context(), time.Hour, "")
+	m := newTestManager(t, orders)
+	m.ready()
+	_, err := m.manager.Cluster().StartMaintenance(t.Context(), time.Hour, "")
 	require.NoError(t, err)
-	s.restart(orders, nothing)
-	s.ready()
+	m.restart(orders, nothing)
+	m.ready()
 
-	s.restart("buckets: [{name: orders, vbuckets: 4, replicas: 0}, {name: items, vbuckets: 4, replicas: 0}]\n", nothing)
+	m.restart("buckets: [{name: orders, vbuckets: 4, replicas: 0}, {name: items, vbuckets: 4, replicas: 0}]\n", nothing)
 	var now client.Maintenance
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/maintenance", nil, &now))
+	require.NoError(t, m.client.Do(t.Context(), http.MethodGet, client.Prefix+"/maintenance", nil, &now))
 	assert.True(t, now.On)
-	_, err = s.manager.Cluster().Map(t.Context(), "items")
+	_, err = m.manager.Cluster().Map(t.Context(), "items")
 	require.Error(t, err)
-	require.NoError(t, s.client.Do(t.Context(), http.MethodDelete, client.Prefix+"/maintenance", nil, &now))
-	s.ready()
+	require.NoError(t, m.client.Do(t.Context(), http.MethodDelete, client.Prefix+"/maintenance", nil, &now))
+	m.ready()
 }

@@ -69,7 +69,7 @@ type Manager struct {
 	// closing is closed when Close begins. ready is closed when all configured buckets exist, and the state of each node is known.
 	closing, ready chan struct{}
 	// creating is the configured bucket that is being created; nil if none is left.
-	creating   atomic.Pointer[creating]
+	creating   atomic.Pointer[pendingBucket]
 	allCreated sync.Once
 	// starts counts reloads and rebalances that are being started. streams counts the clients that follow a rebalance.
 	starts, streams sync.WaitGroup
@@ -124,9 +124,9 @@ func (m *Manager) start(ctx context.Context, log *slog.Logger) error {
 // manage starts serving requests about the newly opened cluster, and starts creating buckets.
 func (m *Manager) manage(ctx context.Context, buckets []rebalance.BucketConfig) {
 	m.live = m.newLive()
-	m.cluster.Events().Hear(m.live.Recent.Hear) // subscribed for the cluster's lifetime
-	m.cluster.ReplicationEvents().Hear(m.live.Recent.HearReplication)
-	m.cluster.Events().Hear(m.live.History.Hear)
+	m.cluster.Events().Hear(m.live.Recent.RecordEvent) // subscribed for the cluster's lifetime
+	m.cluster.ReplicationEvents().Hear(m.live.Recent.RecordReplication)
+	m.cluster.Events().Hear(m.live.History.RecordEvent)
 	m.background.Go(func() { m.live.History.Record(m.life, m.cluster.Status, m.cluster.NodeStatuses) })
 	close(m.leads)
 	m.logDifferences(ctx)
@@ -139,14 +139,14 @@ func (m *Manager) leaderMetric() prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "shearpin_leader", Help: "Whether this manager leads the cluster.",
 	}, func() float64 {
-		if closed(m.leads) && !closed(m.closing) && !m.steppingDown.Load() {
+		if isClosed(m.leads) && !isClosed(m.closing) && !m.steppingDown.Load() {
 			return 1
 		}
 		return 0
 	})
 }
 
-// fail reports that the manager cannot go on.
+// fail reports that the manager cannot continue.
 func (m *Manager) fail(err error) {
 	select {
 	case m.failed <- err:
@@ -154,7 +154,7 @@ func (m *Manager) fail(err error) {
 	}
 }
 
-// Failed delivers an error if the manager cannot go on. It still has to be closed.
+// Failed delivers an error if the manager cannot continue. It still has to be closed.
 func (m *Manager) Failed() <-chan error { return m.failed }
 
 // Socket is the absolute path of the unix socket; empty if there is none.
@@ -199,7 +199,7 @@ func (m *Manager) Close(ctx context.Context) error {
 // beginClose prevents new rebalances, and waits for those that are being started, or until ctx ends.
 func (m *Manager) beginClose(ctx context.Context) {
 	m.mu.Lock()
-	if !closed(m.closing) {
+	if !isClosed(m.closing) {
 		close(m.closing)
 	}
 	m.mu.Unlock()
@@ -210,7 +210,7 @@ func (m *Manager) beginClose(ctx context.Context) {
 func (m *Manager) enter(group *sync.WaitGroup) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if closed(m.closing) {
+	if isClosed(m.closing) {
 		return false
 	}
 	group.Add(1)

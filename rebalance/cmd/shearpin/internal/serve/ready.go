@@ -18,18 +18,18 @@ import (
 // affect readiness: that is when the manager is needed most. No token is required, so the answer contains no addresses or user names.
 func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness, error) {
 	switch {
-	case closed(m.closing):
+	case isClosed(m.closing):
 		return client.Readiness{}, errClosing
-	case !closed(m.leads):
+	case !isClosed(m.leads):
 		return client.Readiness{}, m.notLeader(false)
-	case closed(m.cluster.Done()): // some of its processes may still answer
+	case isClosed(m.cluster.Done()): // some of its processes may still answer
 		return client.Readiness{}, unready("the manager's top-level supervisor has exited", nil)
-	case !closed(m.ready):
+	case !isClosed(m.ready):
 		text := "some nodes have not answered yet"
 		if now := m.creating.Load(); now != nil {
 			text = fmt.Sprintf("some buckets of the configuration do not exist yet: %q is next", now.bucket)
 		}
-		return client.Readiness{}, unready(text, down(m.cluster.NodeStatuses()))
+		return client.Readiness{}, unready(text, downNodes(m.cluster.NodeStatuses()))
 	}
 	_, err := m.cluster.State(ctx)
 	var members []rebalance.Member
@@ -39,14 +39,14 @@ func (m *Manager) readyz(ctx context.Context, _ *http.Request) (client.Readiness
 	if err != nil {
 		return client.Readiness{}, &client.Problem{Code: client.CodeNotReady, Text: err.Error(), Cause: rebalance.Causes(err)}
 	}
-	statuses := active(members, m.cluster.NodeStatuses())
+	statuses := activeNodes(members, m.cluster.NodeStatuses())
 	if lockedOut(statuses) {
-		return client.Readiness{}, unready("no node accepts the manager's connection", down(statuses))
+		return client.Readiness{}, unready("no node accepts the manager's connection", downNodes(statuses))
 	}
-	if m.config.Etcd != nil && !nodes.ReachesAgent(statuses) && m.fitness() != nil {
+	if m.config.Etcd != nil && !nodes.ReachesAgent(statuses) && m.checkFitness() != nil {
 		return client.Readiness{}, unready("this manager is not fit to lead, and cannot reach any agent", nil)
 	}
-	return client.Readiness{Status: "ready", Missing: down(statuses)}, nil
+	return client.Readiness{Status: "ready", Missing: downNodes(statuses)}, nil
 }
 
 func unready(text string, missing []string) error {
@@ -56,8 +56,8 @@ func unready(text string, missing []string) error {
 	return &client.Problem{Code: client.CodeNotReady, Text: text, Cause: missing}
 }
 
-// active leaves out nodes that were failed over.
-func active(members []rebalance.Member, nodes []rebalance.NodeStatus) (rest []rebalance.NodeStatus) {
+// activeNodes leaves out nodes that were failed over.
+func activeNodes(members []rebalance.Member, nodes []rebalance.NodeStatus) (rest []rebalance.NodeStatus) {
 	failedOver := map[string]bool{}
 	for _, member := range members {
 		failedOver[member.Name] = member.Membership != rebalance.Active
@@ -78,8 +78,8 @@ func lockedOut(nodes []rebalance.NodeStatus) bool {
 	})
 }
 
-// down names the nodes that have a problem.
-func down(nodes []rebalance.NodeStatus) (missing []string) {
+// downNodes names the nodes that have a problem.
+func downNodes(nodes []rebalance.NodeStatus) (missing []string) {
 	for _, n := range nodes {
 		if n.Problem != "" {
 			missing = append(missing, fmt.Sprintf("node %s is %s (%s)", n.Node, n.State, n.Problem))

@@ -39,8 +39,8 @@ const within = time.Minute
 // token is for callers over TCP.
 const token = "0123456789abcdef"
 
-// site is a manager of two nodes, with its control API on a socket and over TCP.
-type site struct {
+// testManager is a manager of two nodes, with its control API on a socket and over TCP.
+type testManager struct {
 	t       *testing.T
 	dir     string
 	script  *fault.Script // of the second node
@@ -51,18 +51,18 @@ type site struct {
 	client  *client.Client
 }
 
-// newSite starts the nodes and the manager; rest is appended to its configuration.
-func newSite(t *testing.T, rest string) *site {
+// newTestManager starts the nodes and the manager; rest is appended to its configuration.
+func newTestManager(t *testing.T, rest string) *testManager {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "serve") //nolint:usetesting // the path of a socket must be short, and that has the test's name in it
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, os.RemoveAll(dir)) })
-	s := &site{t: t, dir: dir, script: fault.NewScript(1)}
+	m := &testManager{t: t, dir: dir, script: fault.NewScript(1)}
 	text := "nodes:\n"
 	for i := range 2 {
 		options := kvnode.Options{Name: fmt.Sprintf("n%d", i)}
 		if i == 1 {
-			options.Faults = s.script
+			options.Faults = m.script
 		}
 		node, err := kvnode.Start(options)
 		require.NoError(t, err)
@@ -71,43 +71,43 @@ func newSite(t *testing.T, rest string) *site {
 	}
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "token"), []byte(token+"\n"), 0o600))
 	text += "store: s.db\njanitor_interval: 1h\ncontrol: {socket: c.sock, listen: \"127.0.0.1:0\", token_file: token}\n"
-	s.text = text
-	s.config, err = config.Parse(filepath.Join(dir, "c.yaml"), []byte(text+rest))
+	m.text = text
+	m.config, err = config.Parse(filepath.Join(dir, "c.yaml"), []byte(text+rest))
 	require.NoError(t, err)
-	s.manager, err = serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), nil)
+	m.manager, err = serve.Start(t.Context(), m.config, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
-	s.client = client.NewSocketClient(s.manager.Socket())
+	m.client = client.NewSocketClient(m.manager.Socket())
 	t.Cleanup(func() {
-		s.close()
-		s.client.Close()
+		m.close()
+		m.client.Close()
 	})
-	return s
+	return m
 }
 
 // close closes the manager, once.
-func (s *site) close() {
-	if s.manager == nil {
+func (m *testManager) close() {
+	if m.manager == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
-	assert.NoError(s.t, s.manager.Close(ctx))
-	s.manager = nil
+	assert.NoError(m.t, m.manager.Close(ctx))
+	m.manager = nil
 }
 
-func (s *site) ready() {
+func (m *testManager) ready() {
 	select {
-	case <-s.manager.Ready():
+	case <-m.manager.Ready():
 	case <-time.After(within):
-		require.Fail(s.t, "the buckets did not come")
+		require.Fail(m.t, "the buckets did not come")
 	}
 }
 
 // send sends a request over TCP, with the token unless edit removes it.
-func (s *site) send(method, path, body string, edit func(*http.Request)) (status int, answer string) {
-	s.t.Helper()
-	r, err := http.NewRequestWithContext(s.t.Context(), method, "http://"+s.manager.Addr()+path, strings.NewReader(body))
-	require.NoError(s.t, err)
+func (m *testManager) send(method, path, body string, edit func(*http.Request)) (status int, answer string) {
+	m.t.Helper()
+	r, err := http.NewRequestWithContext(m.t.Context(), method, "http://"+m.manager.Addr()+path, strings.NewReader(body))
+	require.NoError(m.t, err)
 	r.Header.Set("Authorization", "Bearer "+token)
 	r.Header.Set("Content-Type", "application/json")
 	r.Close = true
@@ -115,10 +115,10 @@ func (s *site) send(method, path, body string, edit func(*http.Request)) (status
 		edit(r)
 	}
 	out, err := http.DefaultClient.Do(r)
-	require.NoError(s.t, err)
+	require.NoError(m.t, err)
 	defer out.Body.Close()
 	text, err := io.ReadAll(out.Body)
-	require.NoError(s.t, err)
+	require.NoError(m.t, err)
 	return out.StatusCode, string(text)
 }
 
@@ -131,20 +131,20 @@ func code(t *testing.T, answer string) string {
 }
 
 func TestRequestsOverTCPNeedTheToken(t *testing.T) {
-	s := newSite(t, "")
+	m := newTestManager(t, "")
 	for name, header := range map[string]string{
 		"none": "", "another": "Bearer 0123456789abcdeX", "a part": "Bearer 0123", "more": "Bearer " + token + "0",
 		"another scheme": "Basic " + token, "no scheme": token, "an empty one": "Bearer ",
 	} {
 		for _, path := range []string{"/api/v1/status", "/metrics", "/nothing"} {
-			status, answer := s.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Set("Authorization", header) })
+			status, answer := m.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Set("Authorization", header) })
 			assert.Equal(t, http.StatusUnauthorized, status, name)
 			assert.Equal(t, client.CodeUnauthorised, code(t, answer), name)
 		}
 	}
-	status, _ := s.send(http.MethodGet, "/api/v1/status", "", nil)
+	status, _ := m.send(http.MethodGet, "/api/v1/status", "", nil)
 	assert.Equal(t, http.StatusOK, status)
-	status, answer := s.send(http.MethodGet, "/healthz", "", func(r *http.Request) { r.Header.Del("Authorization") })
+	status, answer := m.send(http.MethodGet, "/healthz", "", func(r *http.Request) { r.Header.Del("Authorization") })
 	assert.Equal(t, http.StatusOK, status, "a probe has no token")
 	assert.JSONEq(t, `{"status":"ok"}`, answer)
 }
@@ -152,40 +152,40 @@ func TestRequestsOverTCPNeedTheToken(t *testing.T) {
 // A web page could make a browser on this machine send requests, through a domain name of its own or from another
 // origin.
 func TestCrossSiteRequestsAreRefused(t *testing.T) {
-	s := newSite(t, "")
-	status, answer := s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = "example.com:80" })
+	m := newTestManager(t, "")
+	status, answer := m.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = "example.com:80" })
 	assert.Equal(t, http.StatusForbidden, status)
 	assert.Contains(t, answer, `"field":"Host","value":"example.com:80"`)
-	status, answer = s.send(http.MethodGet, "/healthz", "", func(r *http.Request) { r.Host = "example.com" })
+	status, answer = m.send(http.MethodGet, "/healthz", "", func(r *http.Request) { r.Host = "example.com" })
 	assert.Equal(t, http.StatusForbidden, status, answer)
-	status, answer = s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Header.Set("Origin", "http://localhost") })
+	status, answer = m.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Header.Set("Origin", "http://localhost") })
 	assert.Equal(t, http.StatusForbidden, status)
 	assert.Contains(t, answer, `"field":"Origin"`)
-	status, answer = s.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Content-Type", "text/plain") })
+	status, answer = m.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Content-Type", "text/plain") })
 	assert.Equal(t, http.StatusUnsupportedMediaType, status)
 	assert.Equal(t, client.CodeNotJSON, code(t, answer))
 	for _, host := range []string{"localhost:1", "127.0.0.1", "[::1]:7"} {
-		status, _ = s.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = host })
+		status, _ = m.send(http.MethodGet, "/api/v1/status", "", func(r *http.Request) { r.Host = host })
 		assert.Equal(t, http.StatusOK, status, host)
 	}
 }
 
 func TestOnlyTheManagersOwnOriginIsAccepted(t *testing.T) {
-	s := newSite(t, "")
+	m := newTestManager(t, "")
 	for origin, want := range map[string]int{
-		"http://" + s.manager.Addr(): http.StatusOK, "http://127.0.0.1:1": http.StatusForbidden, "null": http.StatusForbidden,
+		"http://" + m.manager.Addr(): http.StatusOK, "http://127.0.0.1:1": http.StatusForbidden, "null": http.StatusForbidden,
 	} {
-		status, answer := s.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Origin", origin) })
+		status, answer := m.send(http.MethodPost, "/api/v1/janitor", "", func(r *http.Request) { r.Header.Set("Origin", origin) })
 		assert.Equal(t, want, status, answer)
 	}
 	for path, want := range map[string]int{"/": 200, "/page/main.js": 200, "/page/none.js": 404, "/page/..%2Fpage.go": 404, "/api/v1/live": 401} {
-		status, _ := s.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Del("Authorization") })
+		status, _ := m.send(http.MethodGet, path, "", func(r *http.Request) { r.Header.Del("Authorization") })
 		assert.Equal(t, want, status, path)
 	}
 
 	// ssh can forward a port to the socket, where nobody needs a token.
 	forwarded := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", s.manager.Socket())
+		return new(net.Dialer).DialContext(ctx, "unix", m.manager.Socket())
 	}}
 	defer forwarded.CloseIdleConnections()
 	for _, c := range []struct {
@@ -211,8 +211,8 @@ func TestOnlyTheManagersOwnOriginIsAccepted(t *testing.T) {
 
 func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 	testlong.Only(t)
-	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
-	s.ready()
+	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
+	m.ready()
 	for _, c := range []struct {
 		method, path, body string
 		status             int
@@ -250,7 +250,7 @@ func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 		{http.MethodPost, "/api/v1/plan", `{"keep": ["` + strings.Repeat("x", 2<<20) + `"]}`, 404, client.CodeUnknownNode, "unknown node"},
 		{http.MethodPost, "/api/v1/nodes", `{"name": "` + strings.Repeat("x", 1<<20) + `"}`, 413, client.CodeTooLarge, "too large"},
 	} {
-		status, answer := s.send(c.method, c.path, c.body, nil)
+		status, answer := m.send(c.method, c.path, c.body, nil)
 		name := c.method + " " + c.path + " " + c.body[:min(len(c.body), 60)]
 		assert.Equal(t, c.status, status, name+": "+answer)
 		assert.Equal(t, c.code, code(t, answer), name)
@@ -259,35 +259,35 @@ func TestBadRequestsAreRefusedWithACode(t *testing.T) {
 }
 
 func TestReadyOnceTheBucketsAreThere(t *testing.T) {
-	s := newSite(t, "")
-	s.ready()
-	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
-	s.close()
+	m := newTestManager(t, "")
+	m.ready()
+	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
+	m.close()
 
-	s.restart("buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n", fault.Rule{
+	m.restart("buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n", fault.Rule{
 		Match: fault.Match{Direction: fault.Received, Opcodes: []mcbp.Opcode{mcbp.OpCreateBucket}},
 		Do:    fault.Answer{Status: mcbp.StatusTemporaryFailure},
 	})
-	require.NoError(t, s.fault.Wait(t.Context(), 2), "it is tried again")
+	require.NoError(t, m.fault.Wait(t.Context(), 2), "it is tried again")
 	problem := &client.Problem{}
-	require.ErrorAs(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil), &problem)
+	require.ErrorAs(t, m.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil), &problem)
 	assert.Equal(t, client.CodeNotReady, problem.Code)
-	s.fault.Remove()
-	s.ready()
-	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
+	m.fault.Remove()
+	m.ready()
+	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil))
 }
 
 // restart closes the manager and starts another one with more configuration, after adding a fault to the second node.
-func (s *site) restart(rest string, rule fault.Rule) {
-	s.t.Helper()
-	s.close()
+func (m *testManager) restart(rest string, rule fault.Rule) {
+	m.t.Helper()
+	m.close()
 	var err error
-	s.fault, err = s.script.Add(rule)
-	require.NoError(s.t, err)
-	s.config, err = config.Parse(s.config.Path, []byte(s.text+rest))
-	require.NoError(s.t, err)
-	s.manager, err = serve.Start(s.t.Context(), s.config, slog.New(slog.DiscardHandler), nil)
-	require.NoError(s.t, err)
+	m.fault, err = m.script.Add(rule)
+	require.NoError(m.t, err)
+	m.config, err = config.Parse(m.config.Path, []byte(m.text+rest))
+	require.NoError(m.t, err)
+	m.manager, err = serve.Start(m.t.Context(), m.config, slog.New(slog.DiscardHandler), nil)
+	require.NoError(m.t, err)
 }
 
 // silent makes a node ignore requests to add a stream.
@@ -295,23 +295,23 @@ var silent = fault.Rule{Match: fault.Match{Direction: fault.Received, Opcodes: [
 
 // hanging starts a rebalance that does not end by itself: a replica of each vbucket has to be built on the second node,
 // which ignores requests for streams.
-func (s *site) hanging() string {
-	s.t.Helper()
-	require.NoError(s.t, s.client.Do(s.t.Context(), http.MethodPost, client.Prefix+"/rebalances", client.RebalanceRequest{Keep: []string{"n0"}}, &client.Started{}))
-	s.idle()
+func (m *testManager) hanging() string {
+	m.t.Helper()
+	require.NoError(m.t, m.client.Do(m.t.Context(), http.MethodPost, client.Prefix+"/rebalances", client.RebalanceRequest{Keep: []string{"n0"}}, &client.Started{}))
+	m.idle()
 	var err error
-	s.fault, err = s.script.Add(silent)
-	require.NoError(s.t, err)
+	m.fault, err = m.script.Add(silent)
+	require.NoError(m.t, err)
 	var started client.Started
-	require.NoError(s.t, s.client.Do(s.t.Context(), http.MethodPost, client.Prefix+"/rebalances", nil, &started))
+	require.NoError(m.t, m.client.Do(m.t.Context(), http.MethodPost, client.Prefix+"/rebalances", nil, &started))
 	return started.ID
 }
 
-func (s *site) idle() {
-	s.t.Helper()
-	require.Eventually(s.t, func() bool {
+func (m *testManager) idle() {
+	m.t.Helper()
+	require.Eventually(m.t, func() bool {
 		var status rebalance.Status
-		return assert.NoError(s.t, s.client.Do(s.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status)) && status.State == rebalance.Idle
+		return assert.NoError(m.t, m.client.Do(m.t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status)) && status.State == rebalance.Idle
 	}, within, time.Millisecond)
 }
 
@@ -321,17 +321,17 @@ const slow = "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n" +
 
 func TestAStreamEndsWithTheReport(t *testing.T) {
 	testlong.Only(t)
-	s := newSite(t, slow)
-	s.ready()
-	id := s.hanging()
+	m := newTestManager(t, slow)
+	m.ready()
+	id := m.hanging()
 	var updates []client.Update
-	for update, err := range s.client.Follow(t.Context(), id) {
+	for update, err := range m.client.Follow(t.Context(), id) {
 		require.NoError(t, err)
 		updates = append(updates, update)
 		if p := update.Progress; p != nil && p.MovesPlanned > 0 && p.State == rebalance.Rebalancing {
-			s.fault.Remove()
+			m.fault.Remove()
 			var report rebalance.Report
-			require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/rebalances/"+id+"/stop", nil, &report))
+			require.NoError(t, m.client.Do(t.Context(), http.MethodPost, client.Prefix+"/rebalances/"+id+"/stop", nil, &report))
 			assert.Equal(t, rebalance.Stopped, report.Outcome)
 		}
 	}
@@ -342,7 +342,7 @@ func TestAStreamEndsWithTheReport(t *testing.T) {
 	assert.Equal(t, []string{"stopped on request"}, last.Report.Cause)
 
 	// Later callers can follow it too, by its ID.
-	for update, err := range s.client.Follow(t.Context(), id) {
+	for update, err := range m.client.Follow(t.Context(), id) {
 		require.NoError(t, err)
 		last = update
 	}
@@ -352,30 +352,30 @@ func TestAStreamEndsWithTheReport(t *testing.T) {
 
 // A rebalance belongs to the manager, not to the client that started it.
 func TestARebalanceOutlivesItsClient(t *testing.T) {
-	s := newSite(t, slow)
-	s.ready()
-	id := s.hanging()
+	m := newTestManager(t, slow)
+	m.ready()
+	id := m.hanging()
 	for range 3 {
-		for _, err := range s.client.Follow(t.Context(), id) {
+		for _, err := range m.client.Follow(t.Context(), id) {
 			require.NoError(t, err)
 			break
 		}
 	}
 	var status rebalance.Status
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
+	require.NoError(t, m.client.Do(t.Context(), http.MethodGet, client.Prefix+"/status", nil, &status))
 	assert.Equal(t, id, status.Run)
 }
 
 func TestCloseStopsARebalanceAndSendsItsReportToFollowers(t *testing.T) {
-	s := newSite(t, slow)
-	s.ready()
-	id := s.hanging()
+	m := newTestManager(t, slow)
+	m.ready()
+	id := m.hanging()
 	heard := make(chan client.Update, 1)
 	following := make(chan struct{})
 	go func() {
 		defer close(heard)
 		var last client.Update
-		for update, err := range s.client.Follow(context.Background(), id) {
+		for update, err := range m.client.Follow(context.Background(), id) {
 			if err != nil {
 				return
 			}
@@ -387,31 +387,31 @@ func TestCloseStopsARebalanceAndSendsItsReportToFollowers(t *testing.T) {
 		heard <- last
 	}()
 	<-following
-	s.close()
-	last, told := <-heard
-	require.True(t, told)
+	m.close()
+	last, reported := <-heard
+	require.True(t, reported)
 	require.NotNil(t, last.Report)
 	assert.Equal(t, rebalance.Stopped, last.Report.Outcome)
 }
 
 func TestASecondManagerIsRefused(t *testing.T) {
-	s := newSite(t, "")
-	_, err := serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), nil)
+	m := newTestManager(t, "")
+	_, err := serve.Start(t.Context(), m.config, slog.New(slog.DiscardHandler), nil)
 	require.ErrorIs(t, err, store.ErrInUse)
-	assert.ErrorContains(t, err, filepath.Join(s.dir, "s.db"))
-	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "the first one is where it was")
+	assert.ErrorContains(t, err, filepath.Join(m.dir, "s.db"))
+	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "the first one is where it was")
 
 	// With another store, only the socket is in use.
-	other, err := config.Parse(s.config.Path, []byte(strings.Replace(s.text, "s.db", "t.db", 1)))
+	other, err := config.Parse(m.config.Path, []byte(strings.Replace(m.text, "s.db", "t.db", 1)))
 	require.NoError(t, err)
 	_, err = serve.Start(t.Context(), other, slog.New(slog.DiscardHandler), nil)
 	var taken *serve.SocketInUseError
 	require.ErrorAs(t, err, &taken)
-	assert.Equal(t, s.manager.Socket(), taken.Path)
-	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "the first one is where it was")
+	assert.Equal(t, m.manager.Socket(), taken.Path)
+	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "the first one is where it was")
 
 	// The second manager failed before it opened the cluster, which would have given its store an identity.
-	kept, err := store.OpenFile(filepath.Join(s.dir, "t.db"))
+	kept, err := store.OpenFile(filepath.Join(m.dir, "t.db"))
 	require.NoError(t, err)
 	defer func() { assert.NoError(t, kept.Close()) }()
 	_, _, err = kept.Get(t.Context(), "identity")
@@ -419,81 +419,81 @@ func TestASecondManagerIsRefused(t *testing.T) {
 }
 
 func TestAManagerWhoseClusterHasDiedSaysSo(t *testing.T) {
-	s := newSite(t, "")
-	s.ready()
-	tree, err := s.manager.Cluster().Tree(t.Context())
+	m := newTestManager(t, "")
+	m.ready()
+	tree, err := m.manager.Cluster().Tree(t.Context())
 	require.NoError(t, err)
 	tree.PID.Exit(actors.Killed)
 	select {
-	case err := <-s.manager.Failed():
+	case err := <-m.manager.Failed():
 		require.ErrorIs(t, err, actors.Killed)
 		require.ErrorContains(t, err, "the manager stopped because its top-level supervisor exited")
 	case <-time.After(within):
 		require.Fail(t, "it goes on as if nothing had happened")
 	}
 	problem := &client.Problem{}
-	require.ErrorAs(t, s.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil), &problem)
+	require.ErrorAs(t, m.client.Do(t.Context(), http.MethodGet, "/readyz", nil, nil), &problem)
 	assert.Equal(t, client.CodeNotReady, problem.Code)
 }
 
 func TestOnlyTheOwnerCanOpenTheSocket(t *testing.T) {
-	s := newSite(t, "")
-	info, err := os.Lstat(s.manager.Socket())
+	m := newTestManager(t, "")
+	info, err := os.Lstat(m.manager.Socket())
 	require.NoError(t, err)
 	assert.Equal(t, os.ModeSocket|0o600, info.Mode())
-	entries, err := filepath.Glob(filepath.Join(s.dir, ".s*"))
+	entries, err := filepath.Glob(filepath.Join(m.dir, ".s*"))
 	require.NoError(t, err)
 	assert.Empty(t, entries, "nothing else is left behind")
-	path := s.manager.Socket()
-	s.close()
+	path := m.manager.Socket()
+	m.close()
 	assert.NoFileExists(t, path)
 }
 
 func TestAStaleSocketIsReplaced(t *testing.T) {
-	s := newSite(t, "")
-	s.close()
-	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "unix", filepath.Join(s.dir, "c.sock"))
+	m := newTestManager(t, "")
+	m.close()
+	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "unix", filepath.Join(m.dir, "c.sock"))
 	require.NoError(t, err)
 	listener.(*net.UnixListener).SetUnlinkOnClose(false)
 	require.NoError(t, listener.Close())
-	s.restart("", silent)
-	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
+	m.restart("", silent)
+	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
 }
 
 func TestADeletedSocketComesBack(t *testing.T) {
-	s := newSite(t, "")
-	require.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
-	path := s.manager.Socket()
+	m := newTestManager(t, "")
+	require.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil))
+	path := m.manager.Socket()
 	require.NoError(t, os.Remove(path))
 	require.Eventually(t, func() bool {
 		api := client.NewSocketClient(path)
 		defer api.Close()
 		return api.Do(t.Context(), http.MethodGet, "/healthz", nil, nil) == nil
 	}, within, time.Millisecond)
-	assert.NoError(t, s.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "connections through the old one go on")
+	assert.NoError(t, m.client.Do(t.Context(), http.MethodGet, "/healthz", nil, nil), "connections through the old one go on")
 	info, err := os.Lstat(path)
 	require.NoError(t, err)
 	assert.Equal(t, os.ModeSocket|0o600, info.Mode())
-	s.close()
+	m.close()
 	assert.NoFileExists(t, path)
 }
 
 // By the time the manager closes, the path may belong to another process.
 func TestAnotherProgramsSocketIsNotRemoved(t *testing.T) {
-	s := newSite(t, "")
-	path, other := s.manager.Socket(), filepath.Join(s.dir, "other")
+	m := newTestManager(t, "")
+	path, other := m.manager.Socket(), filepath.Join(m.dir, "other")
 	require.NoError(t, os.WriteFile(other, nil, 0o600))
 	require.NoError(t, os.Rename(other, path)) // in one step, because the manager recreates a deleted path
-	s.close()
+	m.close()
 	assert.FileExists(t, path)
-	_, err := serve.Start(t.Context(), s.config, slog.New(slog.DiscardHandler), nil)
+	_, err := serve.Start(t.Context(), m.config, slog.New(slog.DiscardHandler), nil)
 	assert.ErrorContains(t, err, "exists and is not a socket")
 }
 
 func TestMetricsAreThoseOfTheCluster(t *testing.T) {
-	s := newSite(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
-	s.ready()
-	status, answer := s.send(http.MethodGet, "/metrics", "", nil)
+	m := newTestManager(t, "buckets: [{name: orders, vbuckets: 4, replicas: 1}]\n")
+	m.ready()
+	status, answer := m.send(http.MethodGet, "/metrics", "", nil)
 	assert.Equal(t, http.StatusOK, status)
 	assert.Contains(t, answer, `shearpin_replication_link_up{bucket="orders",consumer="n0",producer="n1"} 1`)
 	assert.Contains(t, answer, "go_goroutines")
@@ -523,15 +523,15 @@ func TestEveryPathIsDocumented(t *testing.T) {
 }
 
 func TestConcurrentRequestsAreLimited(t *testing.T) {
-	s := newSite(t, slow)
-	s.ready()
-	id := s.hanging()
+	m := newTestManager(t, slow)
+	m.ready()
+	id := m.hanging()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	refused := make(chan error, 1)
 	for range serve.MaxRequests + 1 {
 		go func() {
-			for _, err := range s.client.Follow(ctx, id) {
+			for _, err := range m.client.Follow(ctx, id) {
 				if err != nil && ctx.Err() == nil {
 					select {
 					case refused <- err:
@@ -548,10 +548,10 @@ func TestConcurrentRequestsAreLimited(t *testing.T) {
 
 func TestTheEventLogCanBeFollowed(t *testing.T) {
 	testlong.Only(t)
-	s := newSite(t, slow)
-	s.ready()
+	m := newTestManager(t, slow)
+	m.ready()
 	var before []rebalance.LoggedEvent
-	for event, err := range s.client.Events(t.Context(), 0, false) {
+	for event, err := range m.client.Events(t.Context(), 0, false) {
 		require.NoError(t, err)
 		before = append(before, event)
 	}
@@ -560,18 +560,18 @@ func TestTheEventLogCanBeFollowed(t *testing.T) {
 		assert.Equal(t, uint64(i+1), event.Seq)
 	}
 	id, seen := "", before[len(before)-1].Seq
-	for event, err := range s.client.Events(t.Context(), seen-1, true) {
+	for event, err := range m.client.Events(t.Context(), seen-1, true) {
 		require.NoError(t, err)
 		if id == "" {
 			assert.Equal(t, seen, event.Seq, "the one after that which was asked for")
-			id = s.hanging()
+			id = m.hanging()
 		}
 		if event.Type == "rebalanceStart" && event.Run == id {
 			break
 		}
 	}
 	for query, field := range map[string]string{"since=x": "since", "since=-1": "since", "follow=maybe": "follow"} {
-		status, answer := s.send(http.MethodGet, "/api/v1/events?"+query, "", nil)
+		status, answer := m.send(http.MethodGet, "/api/v1/events?"+query, "", nil)
 		assert.Equal(t, http.StatusBadRequest, status, query)
 		assert.Contains(t, answer, `"field":"`+field+`"`)
 	}
@@ -579,12 +579,12 @@ func TestTheEventLogCanBeFollowed(t *testing.T) {
 
 // Clients that follow the event log are disconnected when the manager closes.
 func TestCloseDisconnectsFollowersOfTheEventLog(t *testing.T) {
-	s := newSite(t, "")
+	m := newTestManager(t, "")
 	first, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		var last error
 		began := false
-		for _, err := range s.client.Events(context.Background(), 0, true) {
+		for _, err := range m.client.Events(context.Background(), 0, true) {
 			if last = err; !began {
 				began = true
 				close(first)
@@ -592,8 +592,8 @@ func TestCloseDisconnectsFollowersOfTheEventLog(t *testing.T) {
 		}
 		ended <- last
 	}()
-	require.NoError(t, s.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
+	require.NoError(t, m.client.Do(t.Context(), http.MethodPost, client.Prefix+"/janitor", nil, nil))
 	<-first
-	s.close()
+	m.close()
 	assert.NoError(t, <-ended)
 }

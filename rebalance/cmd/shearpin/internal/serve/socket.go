@@ -24,7 +24,7 @@ func (e *SocketInUseError) Error() string {
 	return fmt.Sprintf("control socket %s: another process is using it", e.Path)
 }
 
-// socket is a listener on a path that only its owner can use. The path is recreated if somebody deletes it: see [socket.restore].
+// socket is a listener on a path that only its owner can use. The path is recreated if it is deleted: see [socket.restore].
 type socket struct {
 	path string
 
@@ -156,7 +156,7 @@ func (s *socket) Close() error {
 // socketCheckInterval is the interval between checks of the path of the control socket.
 const socketCheckInterval = 500 * time.Millisecond
 
-// ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path is recreated if somebody deletes it.
+// ListenOwner opens a unix socket that only its owner can use. Until ctx ends, its path is recreated if it is deleted.
 func ListenOwner(ctx context.Context, path string, log *slog.Logger) (net.Listener, error) {
 	s, err := listenSocket(ctx, path)
 	if err != nil {

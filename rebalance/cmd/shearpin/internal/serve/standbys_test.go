@@ -24,14 +24,14 @@ import (
 
 // machine has the files of one of three managers. All certificates have the same name.
 type machine struct {
-	site    *several
-	dir     string
-	manager *serve.Manager
-	api     *client.Client
+	deployment *managerGroup
+	dir        string
+	manager    *serve.Manager
+	api        *client.Client
 }
 
-func (s *several) newMachine(name string) *machine {
-	m := &machine{site: s, dir: filepath.Join(s.dir, name)}
+func (g *managerGroup) newMachine(name string) *machine {
+	m := &machine{deployment: g, dir: filepath.Join(g.dir, name)}
 	m.certify()
 	m.write("admin.token", "the token of all operators")
 	m.configure("")
@@ -40,15 +40,15 @@ func (s *several) newMachine(name string) *machine {
 
 func (m *machine) certify() {
 	_, err := transport.Issue(m.dir, transport.Pairs{Managers: []string{"m"}, Valid: 1000 * time.Hour, Renew: true})
-	require.NoError(m.site.t, err)
+	require.NoError(m.deployment.t, err)
 }
 
 func (m *machine) write(name, text string) {
-	require.NoError(m.site.t, os.WriteFile(filepath.Join(m.dir, name), []byte(text), 0o600))
+	require.NoError(m.deployment.t, os.WriteFile(filepath.Join(m.dir, name), []byte(text), 0o600))
 }
 
 func (m *machine) configure(more string) {
-	m.write("cluster.yaml", m.site.text+`peer_tls: {ca: ca.pem, certificate: manager-m.pem, key: manager-m.key}
+	m.write("cluster.yaml", m.deployment.text+`peer_tls: {ca: ca.pem, certificate: manager-m.pem, key: manager-m.key}
 managers: ["http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:3"]
 control: {socket: c.sock, listen: "127.0.0.1:0", token_file: admin.token}
 `+more)
@@ -56,12 +56,12 @@ control: {socket: c.sock, listen: "127.0.0.1:0", token_file: admin.token}
 
 func (m *machine) retire(old *machine) {
 	certificate, err := os.ReadFile(filepath.Join(old.dir, "manager-m.pem"))
-	require.NoError(m.site.t, err)
+	require.NoError(m.deployment.t, err)
 	m.write("retired-managers.pem", string(certificate))
 }
 
 func (m *machine) start() {
-	t := m.site.t
+	t := m.deployment.t
 	file, err := config.Load(filepath.Join(m.dir, "cluster.yaml"))
 	require.NoError(t, err)
 	m.manager, err = serve.Start(t.Context(), file, slog.New(slog.DiscardHandler), nil)
@@ -69,15 +69,15 @@ func (m *machine) start() {
 	m.api = client.NewSocketClient(m.manager.Socket())
 	t.Cleanup(func() {
 		m.api.Close()
-		m.site.close(m.manager)
+		m.deployment.close(m.manager)
 	})
 }
 
 // awaitFindings waits until this manager leads, and its findings about the managers match a pattern.
 func (m *machine) awaitFindings(pattern string) {
-	m.site.t.Helper()
-	require.EventuallyWithT(m.site.t, func(t *assert.CollectT) {
-		status, err := m.api.Status(m.site.t.Context())
+	m.deployment.t.Helper()
+	require.EventuallyWithT(m.deployment.t, func(t *assert.CollectT) {
+		status, err := m.api.Status(m.deployment.t.Context())
 		require.NoError(t, err)
 		assert.Regexp(t, pattern, strings.Join(trouble.Texts(trouble.Managers(status.Managers)), "; "))
 	}, within, 50*time.Millisecond)
@@ -86,8 +86,8 @@ func (m *machine) awaitFindings(pattern string) {
 func TestARetiredManagerIsNamedAndDoesNotCount(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
-	s := newSeveral(t)
-	leader, successor, old := s.newMachine("a"), s.newMachine("b"), s.newMachine("c")
+	g := newSeveral(t)
+	leader, successor, old := g.newMachine("a"), g.newMachine("b"), g.newMachine("c")
 	leader.retire(old)
 	old.certify() // the machine may have missed a renewal, or have got one that the folder lacks
 	leader.start()
@@ -95,7 +95,7 @@ func TestARetiredManagerIsNamedAndDoesNotCount(t *testing.T) {
 	old.start()
 	successor.start()
 	leader.awaitFindings("2 of 3 managers are running; manager .* its machine was retired")
-	assert.Contains(t, s.refuses(old.api, http.MethodGet, "/readyz"), "its machine was retired")
+	assert.Contains(t, g.refuses(old.api, http.MethodGet, "/readyz"), "its machine was retired")
 	var metrics strings.Builder
 	require.NoError(t, leader.api.Copy(t.Context(), "/metrics", &metrics))
 	assert.Contains(t, metrics.String(), "\nshearpin_stray_managers 1\n")
@@ -104,15 +104,15 @@ func TestARetiredManagerIsNamedAndDoesNotCount(t *testing.T) {
 func TestARetiredManagerOfAnOlderReleaseIsReported(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
-	s := newSeveral(t)
-	leader := s.newMachine("a")
-	leader.retire(s.newMachine("b"))
+	g := newSeveral(t)
+	leader := g.newMachine("a")
+	leader.retire(g.newMachine("b"))
 	for name, rest := range map[string]string{ // 0.7 announces no ID
 		"elsewhere": `:4"`, "predecessor": `:2"`, "successor": `:2","id":"new"`, "unknown": `:3"`,
 	} {
 		value := fmt.Appendf(nil, `{"name":%q,"url":"http://127.0.0.1%s}`, name, rest)
 		put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("/shearpin/test/standbys/" + name), Value: value}}
-		_, err := s.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}}})
+		_, err := g.etcd.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}}})
 		require.NoError(t, err)
 	}
 	leader.start()
@@ -122,8 +122,8 @@ func TestARetiredManagerOfAnOlderReleaseIsReported(t *testing.T) {
 func TestStatusNamesManagersWithOtherSettings(t *testing.T) {
 	testlong.Only(t)
 	t.Parallel()
-	s := newSeveral(t)
-	leader, same, other := s.newMachine("a"), s.newMachine("b"), s.newMachine("c")
+	g := newSeveral(t)
+	leader, same, other := g.newMachine("a"), g.newMachine("b"), g.newMachine("c")
 	same.configure("log: {level: debug}\n")
 	other.configure("auto_failover: {mode: \"on\"}\nconnections: 2\n")
 	other.write("admin.token", "a token from a template")

@@ -101,8 +101,8 @@ func (f *follower) latest() (last client.Update, changed <-chan struct{}) {
 	return f.last, f.changed
 }
 
-// ended reports whether u is the last update.
-func ended(u client.Update) bool { return u.Report != nil || u.Problem != nil }
+// isLastUpdate reports whether u is the last update.
+func isLastUpdate(u client.Update) bool { return u.Report != nil || u.Problem != nil }
 
 // stream writes updates until the rebalance has ended or the client has left. When nothing is new it repeats the last
 // one, so that the stream is never silent.
@@ -113,7 +113,7 @@ func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 	for {
 		update, changed := f.latest()
 		if update != (client.Update{}) { // otherwise there is no update yet
-			if lines.write(update) != nil || lines.flush() != nil || ended(update) {
+			if lines.write(update) != nil || lines.flush() != nil || isLastUpdate(update) {
 				return
 			}
 		}
@@ -129,7 +129,7 @@ func (f *follower) stream(w http.ResponseWriter, r *http.Request) {
 // eventsAhead is how many events may wait for a slow client.
 const eventsAhead = 256
 
-// events writes the event log after a given event, one object per line. With follow it goes on with new events until
+// events writes the event log after a given event, one object per line. With follow it continues with new events until
 // the client leaves.
 func (m *Manager) events(w http.ResponseWriter, r *http.Request) {
 	since, follow, err := parseEventsQuery(r)

@@ -74,7 +74,7 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 	before := m.managers.Load()
 	file := m.configuration.current()
 	now := &client.Managers{Leader: client.Manager{Name: before.Leader.Name, URL: before.Leader.URL}, Standbys: before.Standbys}
-	if unfit := m.fitness(); unfit != nil {
+	if unfit := m.checkFitness(); unfit != nil {
 		now.Leader.Unfit = unfit.Error()
 	}
 	now.Strays = before.Strays
@@ -87,11 +87,11 @@ func (m *Manager) survey(ctx context.Context, etcdStore *etcd.Store) *client.Man
 	now.Missing = max(0, len(file.Managers)-1-len(now.Standbys))
 	now.EtcdPeers, _ = etcdStore.Peers(ctx) // if this fails, the members say why
 	for _, member := range etcdStore.Members(ctx) {
-		is := client.EtcdMember{Endpoint: member.Endpoint, Version: member.Version, Full: member.Full, Outdated: member.Outdated()}
+		etcdMember := client.EtcdMember{Endpoint: member.Endpoint, Version: member.Version, Full: member.Full, Outdated: member.Outdated()}
 		if member.Err != nil {
-			is.Problem = member.Err.Error()
+			etcdMember.Problem = member.Err.Error()
 		}
-		now.Etcd = append(now.Etcd, is)
+		now.Etcd = append(now.Etcd, etcdMember)
 	}
 	if answering := m.lostButAnswering.Load(); answering != nil {
 		now.LostButAnswering = *answering
@@ -184,8 +184,8 @@ func (m *Manager) checkOwnFiles() ([]config.Expiry, error) {
 	return f.expiries, f.unfit
 }
 
-// fitness returns why this manager could not do a leader's work.
-func (m *Manager) fitness() error {
+// checkFitness returns why this manager could not do a leader's work.
+func (m *Manager) checkFitness() error {
 	_, unfit := m.checkOwnFiles()
 	return unfit
 }
@@ -203,8 +203,8 @@ func (m *Manager) expiries() []config.Expiry {
 	return expiries
 }
 
-// expiring has a sentence for each certificate that has expired, or soon will.
-func (m *Manager) expiring() (warnings []string) {
+// expiryWarnings has a sentence for each certificate that has expired, or soon will.
+func (m *Manager) expiryWarnings() (warnings []string) {
 	for _, e := range m.expiries() {
 		if warning := e.Warning(); warning != "" {
 			warnings = append(warnings, fmt.Sprintf("%s %s", e.Key, warning))

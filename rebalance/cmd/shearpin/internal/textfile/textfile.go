@@ -1,5 +1,5 @@
 // Package textfile reads text files as editors, shells and spreadsheets save them: UTF-8 or UTF-16, with or without a
-// byte-order mark. Other encodings cannot be told apart reliably, so they are refused rather than misread.
+// byte-order mark. Other encodings cannot be distinguished reliably, so they are refused rather than misread.
 package textfile
 
 import (
@@ -59,7 +59,7 @@ func Bytes(path string, limit int64) ([]byte, error) {
 
 // Decode converts data to UTF-8 without a byte-order mark. Its errors are [*Error].
 func Decode(data []byte) ([]byte, error) {
-	text, _, err := transform.Bytes(unicode.BOMOverride(unmarked(data)), data)
+	text, _, err := transform.Bytes(unicode.BOMOverride(guessEncoding(data)), data)
 	if err != nil {
 		return nil, &Error{Line: 1, Column: 1, Why: "is neither UTF-8 nor UTF-16: " + err.Error()}
 	}
@@ -97,9 +97,9 @@ func ParseJSON(text []byte, v any) error {
 	return err
 }
 
-// unmarked guesses the encoding of a text without a byte-order mark. Our files start with an ASCII character, so a zero
+// guessEncoding guesses the encoding of a text without a byte-order mark. Our files start with an ASCII character, so a zero
 // byte next to it means UTF-16.
-func unmarked(data []byte) transform.Transformer {
+func guessEncoding(data []byte) transform.Transformer {
 	switch {
 	case len(data) >= 2 && data[0] == 0 && data[1] != 0:
 		return unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewDecoder()

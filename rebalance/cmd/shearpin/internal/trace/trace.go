@@ -23,20 +23,20 @@ import (
 // use.
 type Trace struct {
 	start time.Time
-	*lines
+	*lineWriter
 }
 
 // New starts a trace at start, which must have a monotonic clock reading, as time.Now returns it. If w is an io.Closer,
 // Close closes it.
 func New(w io.Writer, start time.Time) *Trace {
-	return &Trace{start: start, lines: &lines{w: w, buf: bufio.NewWriterSize(w, bufferSize)}}
+	return &Trace{start: start, lineWriter: &lineWriter{w: w, buf: bufio.NewWriterSize(w, bufferSize)}}
 }
 
 // Handler writes records to the trace, from slog.LevelDebug up.
 func (t *Trace) Handler() slog.Handler {
 	return &handler{
 		start: t.start,
-		Handler: slog.NewJSONHandler(t.lines, &slog.HandlerOptions{
+		Handler: slog.NewJSONHandler(t.lineWriter, &slog.HandlerOptions{
 			Level:       slog.LevelDebug,
 			ReplaceAttr: rename,
 		}),
@@ -94,9 +94,9 @@ const (
 	flushAfter = 200 * time.Millisecond
 )
 
-// lines is a buffered writer that flushes itself. After an error it drops everything: losing the trace must not disturb the
+// lineWriter is a buffered writer that flushes itself. After an error it drops everything: losing the trace must not disturb the
 // program. Safe for concurrent use.
-type lines struct {
+type lineWriter struct {
 	mu  sync.Mutex
 	w   io.Writer
 	buf *bufio.Writer // keeps its first error
@@ -108,7 +108,7 @@ type lines struct {
 }
 
 // Write writes one whole line.
-func (l *lines) Write(line []byte) (int, error) {
+func (l *lineWriter) Write(line []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -122,13 +122,13 @@ func (l *lines) Write(line []byte) (int, error) {
 }
 
 // Flush writes out what is buffered and returns the first error so far.
-func (l *lines) Flush() error {
+func (l *lineWriter) Flush() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.flush()
 }
 
-func (l *lines) flush() error {
+func (l *lineWriter) flush() error {
 	if l.flushTimer != nil {
 		l.flushTimer.Stop()
 		l.flushTimer = nil
@@ -141,7 +141,7 @@ func (l *lines) flush() error {
 
 // Close flushes the trace and returns the first error of the whole run, so that an incomplete trace does not pass for a
 // complete one. Later records are dropped.
-func (l *lines) Close() error {
+func (l *lineWriter) Close() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {

@@ -22,35 +22,35 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// written lets a test read what was written while the trace continues.
-type written struct {
+// syncBuffer lets a test read what was written while the trace continues.
+type syncBuffer struct {
 	mu     sync.Mutex
 	buf    bytes.Buffer
 	fail   error
 	closed bool
 }
 
-func (w *written) Write(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.fail != nil {
-		return 0, w.fail
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.fail != nil {
+		return 0, b.fail
 	}
-	return w.buf.Write(p)
+	return b.buf.Write(p)
 }
 
-func (w *written) Close() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.closed = true
+func (b *syncBuffer) Close() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closed = true
 	return nil
 }
 
-func (w *written) lines(t *testing.T) []map[string]any {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (b *syncBuffer) lines(t *testing.T) []map[string]any {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	var out []map[string]any
-	for line := range strings.Lines(w.buf.String()) {
+	for line := range strings.Lines(b.buf.String()) {
 		var m map[string]any
 		d := json.NewDecoder(strings.NewReader(line))
 		d.UseNumber()
@@ -62,14 +62,14 @@ func (w *written) lines(t *testing.T) []map[string]any {
 
 func TestALineHasTimestampComponentEventAndAttributes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var w written
-		tr := trace.New(&w, time.Now())
+		var b syncBuffer
+		tr := trace.New(&b, time.Now())
 		log := slog.New(tr.Handler()).With("part", "node")
 		actortest.Elapse(1500 * time.Nanosecond)
 		log.Info("fault_injected", "vb", 17, "add_opaque", mcbp.Opaque{0xff, 0, 0x11, 0xff}, "code", mcbp.EndStateChanged,
 			"err", errors.New("broken"), "link", slog.GroupValue(slog.String("producer", "n0")))
 		require.NoError(t, tr.Close())
-		assert.True(t, w.closed)
+		assert.True(t, b.closed)
 
 		assert.Equal(t, []map[string]any{{
 			"t_ns":       json.Number("1500"),
@@ -81,41 +81,41 @@ func TestALineHasTimestampComponentEventAndAttributes(t *testing.T) {
 			"code":       "state changed",
 			"err":        "broken",
 			"link":       map[string]any{"producer": "n0"},
-		}}, w.lines(t))
+		}}, b.lines(t))
 	})
 }
 
 func TestStampStartsTheLine(t *testing.T) {
-	var w written
-	tr := trace.New(&w, time.Now())
+	var b syncBuffer
+	tr := trace.New(&b, time.Now())
 	slog.New(tr.Handler()).Debug("step")
 	require.NoError(t, tr.Close())
-	assert.Regexp(t, `^\{"t_ns":\d+,"level":"DEBUG","event":"step"\}\n$`, w.buf.String())
+	assert.Regexp(t, `^\{"t_ns":\d+,"level":"DEBUG","event":"step"\}\n$`, b.buf.String())
 }
 
 func TestAttributesThatLookLikeTheEncodersOwnKeysStay(t *testing.T) {
-	var w written
-	tr := trace.New(&w, time.Now())
+	var b syncBuffer
+	tr := trace.New(&b, time.Now())
 	slog.New(tr.Handler()).WithGroup("g").Info("event", "time", "noon", "msg", "hello")
 	require.NoError(t, tr.Close())
-	assert.Equal(t, map[string]any{"time": "noon", "msg": "hello"}, w.lines(t)[0]["g"])
+	assert.Equal(t, map[string]any{"time": "noon", "msg": "hello"}, b.lines(t)[0]["g"])
 }
 
 func TestBufferedLinesReachTheFileWithoutClose(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var w written
-		tr := trace.New(&w, time.Now())
+		var b syncBuffer
+		tr := trace.New(&b, time.Now())
 		slog.New(tr.Handler()).Info("first")
-		assert.Empty(t, w.lines(t), "a line costs no system call")
+		assert.Empty(t, b.lines(t), "a line costs no system call")
 		actortest.Elapse(time.Second)
-		assert.Len(t, w.lines(t), 1)
+		assert.Len(t, b.lines(t), 1)
 		require.NoError(t, tr.Close())
 	})
 }
 
 func TestManyGoroutinesWriteWholeLines(t *testing.T) {
-	var w written
-	tr := trace.New(&w, time.Now())
+	var b syncBuffer
+	tr := trace.New(&b, time.Now())
 	var wg sync.WaitGroup
 	for range 8 {
 		wg.Go(func() {
@@ -127,18 +127,18 @@ func TestManyGoroutinesWriteWholeLines(t *testing.T) {
 	}
 	wg.Wait()
 	require.NoError(t, tr.Close())
-	assert.Len(t, w.lines(t), 4_000)
+	assert.Len(t, b.lines(t), 4_000)
 }
 
 func TestTheFirstWriteErrorIsRecordedWithoutFailingCallers(t *testing.T) {
-	w := written{fail: errors.New("disk full")}
-	tr := trace.New(&w, time.Now())
+	b := syncBuffer{fail: errors.New("disk full")}
+	tr := trace.New(&b, time.Now())
 	log := slog.New(tr.Handler())
 	for range 10_000 {
 		log.Info("filler", "pad", strings.Repeat("x", 100))
 	}
-	assert.ErrorIs(t, tr.Close(), w.fail)
+	assert.ErrorIs(t, tr.Close(), b.fail)
 	log.Info("after the end")
-	assert.ErrorIs(t, tr.Close(), w.fail, "closing twice is harmless")
-	assert.True(t, w.closed)
+	assert.ErrorIs(t, tr.Close(), b.fail, "closing twice is harmless")
+	assert.True(t, b.closed)
 }

@@ -16,7 +16,7 @@ func AutoFailover(a cluster.AutoFailover) string {
 	}
 	if a.Mode == cluster.AutoFailoverWatch {
 		return fmt.Sprintf("watch (dry run): reports what it would fail over after %v, at most %s%s",
-			a.After.Duration(), Count(a.MaxNodes, "node"), unusual(a.AutoFailoverSettings))
+			a.After.Duration(), Count(a.MaxNodes, "node"), unusualSettings(a.AutoFailoverSettings))
 	}
 	rebuild := "no rebuild"
 	if a.RebuildAfter != cluster.Never {
@@ -25,11 +25,11 @@ func AutoFailover(a cluster.AutoFailover) string {
 	if a.AddBackAfter > 0 {
 		rebuild += fmt.Sprint(", add back after ", a.AddBackAfter.Duration())
 	}
-	return fmt.Sprintf("on: after %v, %d of %d used, %s%s", a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusual(a.AutoFailoverSettings))
+	return fmt.Sprintf("on: after %v, %d of %d used, %s%s", a.After.Duration(), a.Count, a.MaxNodes, rebuild, unusualSettings(a.AutoFailoverSettings))
 }
 
-// unusual names the rarely changed settings that are not at their defaults.
-func unusual(s cluster.AutoFailoverSettings) (text string) {
+// unusualSettings names the rarely changed settings that are not at their defaults.
+func unusualSettings(s cluster.AutoFailoverSettings) (text string) {
 	if s.DiskPeriod > 0 {
 		text += fmt.Sprint(", disk failure period ", s.DiskPeriod.Duration())
 	}
@@ -100,12 +100,12 @@ func rebalancePending(s cluster.Status) bool {
 }
 
 func rebuild(s cluster.Status) Finding {
-	is := s.AutoFailover.Rebuild
-	f := findingf(Note, "the replicas will be rebuilt at %s", Stamp(is.At))
-	if is.Running {
+	rebuild := s.AutoFailover.Rebuild
+	f := findingf(Note, "the replicas will be rebuilt at %s", Stamp(rebuild.At))
+	if rebuild.Running {
 		f = findingf(Note, "the replicas are being rebuilt")
-	} else if is.Obstacle != "" {
-		f = findingf(Warning, "the replica rebuild has been blocked since %s: %s", Stamp(is.At), is.Obstacle)
+	} else if rebuild.Obstacle != "" {
+		f = findingf(Warning, "the replica rebuild has been blocked since %s: %s", Stamp(rebuild.At), rebuild.Obstacle)
 	}
 	notDurable := 0
 	for _, b := range s.Buckets {

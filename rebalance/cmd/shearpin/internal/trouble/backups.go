@@ -18,15 +18,15 @@ func Backups(buckets []cluster.BucketStatus, now time.Time) (found []Finding) {
 		return []Finding{findingf(Note, "no backup has been made yet")}
 	}
 	for _, b := range buckets {
-		is := b.Backup
-		f := findingf(Note, "%s was last backed up at %s", b.Name, Stamp(is.Completed))
-		if is.Completed.IsZero() {
+		status := b.Backup
+		f := findingf(Note, "%s was last backed up at %s", b.Name, Stamp(status.Completed))
+		if status.Completed.IsZero() {
 			f = findingf(Note, "%s has no backup yet", b.Name)
-		} else if now.Sub(is.Completed) > backupTooOld {
+		} else if now.Sub(status.Completed) > backupTooOld {
 			f = findingf(Warning, "%s, more than %.0f hours ago", f.Text, backupTooOld.Hours())
 		}
-		if is.Error != "" {
-			f = findingf(Warning, "%s; the last attempt failed at %s: %s", f.Text, Stamp(is.Failed), printable.Line(is.Error))
+		if status.Error != "" {
+			f = findingf(Warning, "%s; the last attempt failed at %s: %s", f.Text, Stamp(status.Failed), printable.Line(status.Error))
 		}
 		found = append(found, f)
 	}

@@ -11,8 +11,8 @@ import (
 
 func TestOnlyOldOrFailedBackupsAreWarnings(t *testing.T) {
 	now := time.Now()
-	levelOf := func(is cluster.BackupStatus) Level {
-		return Backups([]cluster.BucketStatus{{Backup: is}}, now)[0].Level
+	levelOf := func(status cluster.BackupStatus) Level {
+		return Backups([]cluster.BucketStatus{{Backup: status}}, now)[0].Level
 	}
 	assert.Equal(t, Note, levelOf(cluster.BackupStatus{}))
 	assert.Equal(t, Note, levelOf(cluster.BackupStatus{Completed: now.Add(-35 * time.Hour)}))

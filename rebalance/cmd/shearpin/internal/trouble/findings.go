@@ -80,7 +80,7 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 			found = append(found, findingf(Warning, "%s: %s", b.Name, problem))
 		}
 	}
-	found = append(append(found, Replicas(b)...), held(b)...)
+	found = append(append(found, Replicas(b)...), heldFindings(b)...)
 	if len(b.Kept) > 0 {
 		kept := findingf(Warning, "%s: %d vbuckets have diverged copies, with data that the active lacks; those copies are kept", b.Name, len(b.Kept))
 		if len(b.KeptChanges) > 0 {
@@ -106,14 +106,14 @@ func Bucket(b cluster.BucketStatus) (found []Finding) {
 // Replicas says what missing replicas, and those that are not in sync, mean for clients.
 func Replicas(b cluster.BucketStatus) (found []Finding) {
 	if n := b.Map.NotDurable; n > 0 {
-		found = append(found, counted(Critical, b.Name, n, "cannot accept "+conditions.DurableWrites(b)+", because too few copies are up"))
+		found = append(found, vbucketFinding(Critical, b.Name, n, "cannot accept "+conditions.DurableWrites(b)+", because too few copies are up"))
 	}
 	for _, node := range slices.Sorted(maps.Keys(b.Map.AwaitingDisk)) {
 		text := "cannot accept " + conditions.DurableWrites(b) + " until " + node + " has written its replicas to disk"
-		found = append(found, counted(Warning, b.Name, b.Map.AwaitingDisk[node], text))
+		found = append(found, vbucketFinding(Warning, b.Name, b.Map.AwaitingDisk[node], text))
 	}
 	if n := b.Map.OutOfSync; n > 0 {
-		found = append(found, counted(Warning, b.Name, n, "with a replica that is not in sync; a failover may be refused"))
+		found = append(found, vbucketFinding(Warning, b.Name, n, "with a replica that is not in sync; a failover may be refused"))
 	}
 	return found
 }
@@ -126,8 +126,8 @@ func IsTemporary(kind cluster.HoldKind) bool {
 // shownReasons limits how many reasons for held vbuckets are shown.
 const shownReasons = 10
 
-// held has a finding for each reason why vbuckets are left alone.
-func held(b cluster.BucketStatus) (found []Finding) {
+// heldFindings has a finding for each reason why vbuckets are left alone.
+func heldFindings(b cluster.BucketStatus) (found []Finding) {
 	type reason struct {
 		kind cluster.HoldKind
 		text string

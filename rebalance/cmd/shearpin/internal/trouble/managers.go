@@ -13,7 +13,7 @@ import (
 	"github.com/shearpin/shearpin/rebalance/store/etcd"
 )
 
-// Managers says what is wrong with the managers and their etcd. m may be nil.
+// Managers describes any problem with the managers and their etcd. m may be nil.
 func Managers(m *client.Managers) []Finding {
 	if m == nil {
 		return nil

@@ -54,8 +54,8 @@ func findingf(level Level, format string, args ...any) Finding {
 	return Finding{Level: level, Text: fmt.Sprintf(format, args...)}
 }
 
-// counted is a finding about some vbuckets of a bucket.
-func counted(level Level, bucket string, vbuckets int, condition string) Finding {
+// vbucketFinding is a finding about some vbuckets of a bucket.
+func vbucketFinding(level Level, bucket string, vbuckets int, condition string) Finding {
 	f := findingf(level, "%s: %s %s", bucket, Count(vbuckets, "vbucket"), condition)
 	f.vbuckets, f.condition = vbuckets, condition
 	return f
@@ -82,7 +82,7 @@ func Buckets(s cluster.Status, of func(cluster.BucketStatus) []Finding) (found [
 			found = append(found, f)
 		case !reported[f.condition]:
 			reported[f.condition] = true
-			found = append(found, counted(f.Level, Count(n, "bucket"), vbuckets[f.condition], f.condition))
+			found = append(found, vbucketFinding(f.Level, Count(n, "bucket"), vbuckets[f.condition], f.condition))
 		}
 	}
 	return found
@@ -126,10 +126,10 @@ func Of(s client.Status, broken []cluster.ReplicationRecord) Report {
 	r.rebalance(s.Status)
 	r.add(Buckets(s.Status, func(b cluster.BucketStatus) (found []Finding) {
 		if b.Map.Lost > 0 {
-			found = append(found, counted(Critical, b.Name, b.Map.Lost, "without an active"))
+			found = append(found, vbucketFinding(Critical, b.Name, b.Map.Lost, "without an active"))
 		}
 		if b.Map.Short > 0 {
-			found = append(found, counted(Warning, b.Name, b.Map.Short, "with too few replicas"))
+			found = append(found, vbucketFinding(Warning, b.Name, b.Map.Short, "with too few replicas"))
 		}
 		return append(found, Bucket(b)...)
 	})...)

@@ -169,7 +169,7 @@ func (c *Corpus) check(ctx context.Context, client *kvclient.Client, docs []int3
 	}
 	for i, answer := range answers {
 		doc := int(docs[i])
-		if answer != nil && answer.Status() == mcbp.StatusSuccess && c.Ledger.Holds(doc, c.found(doc, answer.Value())) {
+		if answer != nil && answer.Status() == mcbp.StatusSuccess && c.Ledger.Holds(doc, c.classify(doc, answer.Value())) {
 			continue
 		}
 		found, _, err := c.read(ctx, client, doc)

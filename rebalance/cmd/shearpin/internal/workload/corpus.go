@@ -64,7 +64,7 @@ func (c *Corpus) writeUntilAcked(ctx context.Context, client *kvclient.Client, d
 				return nil
 			}
 			if !c.Ledger.Holds(doc, found) {
-				c.lose(doc, found)
+				c.recordLoss(doc, found)
 			}
 			cas = foundCAS
 		default:
@@ -98,17 +98,17 @@ func (c *Corpus) read(ctx context.Context, client *kvclient.Client, doc int) (fo
 	case err != nil:
 		return Found{}, 0, err
 	}
-	return c.found(doc, item.Value), item.CAS, nil
+	return c.classify(doc, item.Value), item.CAS, nil
 }
 
-// found interprets a value that was read for doc.
-func (c *Corpus) found(doc int, value []byte) Found {
+// classify interprets a value that was read for doc.
+func (c *Corpus) classify(doc int, value []byte) Found {
 	version, known := c.Content.Version(doc, value)
 	return Found{Exists: true, Known: known, Version: version}
 }
 
-// lose records that doc has lost a write.
-func (c *Corpus) lose(doc int, found Found) {
+// recordLoss records that doc has lost a write.
+func (c *Corpus) recordLoss(doc int, found Found) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, known := c.lost[doc]; !known {

@@ -146,10 +146,10 @@ func keptComments(all yaml.CommentMap, path string, from, to any) yaml.CommentMa
 		}
 	}
 	kept := yaml.CommentMap{}
-	for was, is := range moves {
+	for was, current := range moves {
 		for place, comments := range all {
 			if rest, found := strings.CutPrefix(place, was); found {
-				kept[is+rest] = comments
+				kept[current+rest] = comments
 			}
 		}
 	}

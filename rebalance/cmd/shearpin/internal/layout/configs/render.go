@@ -17,8 +17,8 @@ import (
 //go:embed *.yaml
 var templates embed.FS
 
-// everywhere returns the address for listening on all interfaces. In a cloud, the host's address may not belong to any of them.
-func everywhere(h layout.Host, port int) string {
+// wildcardAddress returns the address for listening on all interfaces. In a cloud, the host's address may not belong to any of them.
+func wildcardAddress(h layout.Host, port int) string {
 	if strings.Contains(h.Address, ":") {
 		return layout.Host{Address: "::"}.At(port)
 	}
@@ -29,7 +29,7 @@ func everywhere(h layout.Host, port int) string {
 func Render(c *layout.Cluster, name string, h layout.Host) ([]byte, error) {
 	form, err := template.New(name).Funcs(template.FuncMap{
 		"quote": strconv.Quote, // YAML reads Go's escapes
-		"at":    layout.Host.At, "everywhere": func(port int) string { return everywhere(h, port) },
+		"at":    layout.Host.At, "everywhere": func(port int) string { return wildcardAddress(h, port) },
 	}).ParseFS(templates, name)
 	if err != nil {
 		return nil, err

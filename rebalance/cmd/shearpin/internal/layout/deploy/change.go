@@ -9,34 +9,34 @@ import (
 )
 
 // ChangePlan makes the machines match the description, after [layout.Cluster.Alter]. Each step leaves a working cluster.
-func (c Planner) ChangePlan() *Plan {
-	change, p := c.Change, &Plan{command: c.ChangeCommand(), resumes: c.Request.Resumes}
-	arriving := c.Named(slices.Concat(change.Joining, change.Promoted))
-	c.checks(p, arriving)
-	c.begin(p)
-	c.recoverFirst(p)
-	if len(c.StayingManagers()) > 0 {
-		c.moveTimers(p)
+func (pl Planner) ChangePlan() *Plan {
+	change, p := pl.Change, &Plan{command: pl.ChangeCommand(), resumes: pl.Request.Resumes}
+	arriving := pl.Named(slices.Concat(change.Joining, change.Promoted))
+	pl.checks(p, arriving)
+	pl.begin(p)
+	pl.recoverFirst(p)
+	if len(pl.StayingManagers()) > 0 {
+		pl.moveTimers(p)
 	}
-	c.removeReplaced(p)
+	pl.removeReplaced(p)
 	for _, h := range arriving {
 		p.add("Start the engine and the agent of "+h.Name, withInherited(h, "install_files; start shearpin-engine shearpin-agent"))
 	}
-	if len(c.StayingManagers()) == 0 {
-		c.moveOnlyManager(p)
-		c.moveTimers(p)
+	if len(pl.StayingManagers()) == 0 {
+		pl.moveOnlyManager(p)
+		pl.moveTimers(p)
 	}
-	c.join(p, c.Named(change.Joining))
-	if old := leavingNames(c.WithoutSuccessor()); old != "" && !change.AllLost() {
+	pl.join(p, pl.Named(change.Joining))
+	if old := leavingNames(pl.WithoutSuccessor()); old != "" && !change.AllLost() {
 		p.add("Take out "+old, onManager("shearpin nodes retire", old))
 	}
-	if c.Managers > 1 {
-		c.changeEtcd(p)
+	if pl.Managers > 1 {
+		pl.changeEtcd(p)
 	}
-	for _, l := range c.WithoutSuccessor() {
+	for _, l := range pl.WithoutSuccessor() {
 		p.clearMachine(l)
 	}
-	c.changeManagers(p)
+	pl.changeManagers(p)
 	p.rebalance()
 	if len(change.Leaving) > 0 {
 		p.Notes = append(p.Notes, "A node that leaves hands over its data if it is up, and is failed over if it is down.")
@@ -46,83 +46,83 @@ func (c Planner) ChangePlan() *Plan {
 		p.Notes = append(p.Notes, "The managers restart, so the cluster has no leader for a few seconds. Clients keep working.")
 	}
 	if change.Recovery != nil {
-		c.concludeRecovery(p)
+		pl.concludeRecovery(p)
 	}
-	if managers := len(c.ManagerHosts()); managers < c.Managers {
+	if managers := len(pl.ManagerHosts()); managers < pl.Managers {
 		p.Notes = append(p.Notes, fmt.Sprintf(
-			"warning: only %d of %d managers are left, and losing any of their machines stops them all. The next machine that you add gets a manager.", managers, c.Managers))
+			"warning: only %d of %d managers are left, and losing any of their machines stops them all. The next machine that you add gets a manager.", managers, pl.Managers))
 	}
-	p.Notes = append(p.Notes, c.backupNotes()...)
-	if c.Request.Extends != "" {
-		p.Notes = append(p.Notes, "This also finishes the change that was interrupted: "+c.Request.Extends)
+	p.Notes = append(p.Notes, pl.backupNotes()...)
+	if pl.Request.Extends != "" {
+		p.Notes = append(p.Notes, "This also finishes the change that was interrupted: "+pl.Request.Extends)
 	}
-	c.conclude(p, "echo", change.ID, ">", privatePath(c.dir, layout.Finished)+";")
+	pl.conclude(p, "echo", change.ID, ">", privatePath(pl.dir, layout.Finished)+";")
 	return p
 }
 
-func (c Planner) checks(p *Plan, arriving []layout.Host) {
+func (pl Planner) checks(p *Plan, arriving []layout.Host) {
 	// The names and addresses in an earlier script may belong to other machines by now.
-	p.require("Check that this is the latest change", locally("grep -q", c.Change.ID, privatePath(c.dir, layout.Description)),
+	p.require("Check that this is the latest change", locally("grep -q", pl.Change.ID, privatePath(pl.dir, layout.Description)),
 		"The machines have been changed since this script was written. Run the latest script.")
-	c.claim(p, c.Named(c.Change.Joining), c.Change.Leaving)
-	for _, h := range c.Request.PresumedDown {
-		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address, "|| exit 1"), h.Name+" is up, and "+layout.FinishFirst(c.Request.Extends).Error(),
+	pl.claim(p, pl.Named(pl.Change.Joining), pl.Change.Leaving)
+	for _, h := range pl.Request.PresumedDown {
+		p.require("Check that "+h.Name+" is down", locally("! is_up", h.Address, "|| exit 1"), h.Name+" is up, and "+layout.FinishFirst(pl.Request.Extends).Error(),
 			Condition{Command: locally(`[ -n "$undoable" ]`)}) // once the change has begun, the machine may come back
 	}
-	staying := c.StayingManagers()
+	staying := pl.StayingManagers()
 	if len(staying) == 0 {
-		staying = c.ManagerHosts()
+		staying = pl.ManagerHosts()
 	}
-	if c.Change.ChangesManagers() {
+	if pl.Change.ChangesManagers() {
 		p.requireUp("the managers are about to change", staying...)
 	}
 	p.chooseManager("true", staying)
-	c.chooseDonor(p, arriving)
+	pl.chooseDonor(p, arriving)
 	var versions []Command
 	for _, h := range staying {
 		versions = append(versions, on(h, "member_version"))
 	}
 	for _, h := range arriving {
-		c.checkPackages(p, h)
-		if c.HasEtcd(h) && !c.Change.IntoEtcd { // etcd runs at the minor version of its oldest member, and nothing older can join
+		pl.checkPackages(p, h)
+		if pl.HasEtcd(h) && !pl.Change.IntoEtcd { // etcd runs at the minor version of its oldest member, and nothing older can join
 			p.check("Check that the etcd of "+h.Name+" is new enough to join", on(h, `require_etcd "$(sort -V | head -n 1)"`).reading(versions...))
 		}
 		check := []string{"check_files"}
-		for _, l := range c.Change.Leaving {
-			if slices.Contains(c.Successors(l), h) { // the retired host may still be installed on this machine
+		for _, l := range pl.Change.Leaving {
+			if slices.Contains(pl.Successors(l), h) { // the retired host may still be installed on this machine
 				check = append(check, l.Key)
 			}
 		}
 		p.check("Check the configuration of "+h.Name, withInherited(h, strings.Join(check, " ")+`; [ -e cluster.yaml ] || check_manager "$files"`))
 	}
-	for _, h := range c.ManagerHosts() {
+	for _, h := range pl.ManagerHosts() {
 		p.check("Check the release on "+h.Name, on(h, `can_relist || fail "upgrade Shearpin first"`), isUp(h))
 	}
 	// A repeat isn't checked, because successors may have the old names by then. Release 0.6 has no such check.
-	if c.IsUnfinished() && c.Change.Recovery == nil && len(c.Change.Leaving) > 0 && len(c.StayingManagers()) > 0 {
-		old := leavingNames(c.Change.Leaving)
+	if pl.IsUnfinished() && pl.Change.Recovery == nil && len(pl.Change.Leaving) > 0 && len(pl.StayingManagers()) > 0 {
+		old := leavingNames(pl.Change.Leaving)
 		p.check("Check that the cluster can take out "+old, onManager("! shearpin nodes retire --help | grep -q -e --check || shearpin nodes retire --check", old),
 			Condition{Command: locally("is_first_attempt")})
 	}
-	if c.IsRecovering() { // the forecast may have been made long ago
-		c.requireGone(p, Condition{Command: c.untouched().Command})
+	if pl.IsRecovering() { // the forecast may have been made long ago
+		pl.requireGone(p, Condition{Command: pl.untouchedCondition().Command})
 	}
 }
 
 // removeReplaced removes the retired hosts whose name or address is reused. The steps are skipped once the successor has its files, or they would remove it.
-func (c Planner) removeReplaced(p *Plan) {
+func (pl Planner) removeReplaced(p *Plan) {
 	var later Plan
-	for _, l := range c.Change.Leaving {
+	for _, l := range pl.Change.Leaving {
 		var pending []Condition
 		addresses := []string{l.Address}
-		for _, h := range c.Successors(l) {
-			pending = append(pending, Condition{withFiles(c.dir, h, "! same agent.key"), "the new " + h.Name + " is not set up yet"})
+		for _, h := range pl.Successors(l) {
+			pending = append(pending, Condition{withFiles(pl.dir, h, "! same agent.key"), "the new " + h.Name + " is not set up yet"})
 			addresses = append(addresses, h.Address) // the old machine may have been given the new address
 		}
 		if len(pending) == 0 {
 			continue
 		}
-		if !c.Change.AllLost() {
+		if !pl.Change.AllLost() {
 			p.add("Mark the old "+l.Name+" to leave first", locally(`retiring="$retiring`, l.Name+`"`), pending...)
 		}
 		if l.Manager {
@@ -132,8 +132,8 @@ func (c Planner) removeReplaced(p *Plan) {
 			later.clearMachine(l)
 		}
 	}
-	if len(later.Steps) > 0 && !c.Change.AllLost() { // nodes that are down have to be failed over together
-		p.add("Take out the old nodes", locally(`on_manager "shearpin nodes retire $retiring`, leavingNames(c.WithoutSuccessor())+`"`),
+	if len(later.Steps) > 0 && !pl.Change.AllLost() { // nodes that are down have to be failed over together
+		p.add("Take out the old nodes", locally(`on_manager "shearpin nodes retire $retiring`, leavingNames(pl.WithoutSuccessor())+`"`),
 			Condition{locally(`[ -n "$retiring" ]`), "one is marked"})
 	}
 	p.Steps = append(p.Steps, later.Steps...)
@@ -154,28 +154,28 @@ func (p *Plan) clearMachine(l layout.Leaving) {
 }
 
 // retiredManagers returns the retired hosts that had a manager, and so may have had backup timers. It returns none once the change is finished.
-func (c Planner) retiredManagers() []layout.Leaving {
-	return slices.DeleteFunc(slices.Clone(c.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !c.IsUnfinished() })
+func (pl Planner) retiredManagers() []layout.Leaving {
+	return slices.DeleteFunc(slices.Clone(pl.Change.Leaving), func(l layout.Leaving) bool { return !l.Manager || !pl.IsUnfinished() })
 }
 
 // moveTimers gives the backup timers of retired hosts to the first manager. A machine that is gone can't be asked, so it is assumed to have had the
 // timer if the cluster has been backed up, but no other machine has one.
-func (c Planner) moveTimers(p *Plan) {
-	first := c.Hosts[0]
+func (pl Planner) moveTimers(p *Plan) {
+	first := pl.Hosts[0]
 	var asked []string
-	for _, l := range c.retiredManagers() {
-		there := isThere(l)
+	for _, l := range pl.retiredManagers() {
+		present := isThere(l)
 		take := on(first, "take_timers").reading(on(l.Host(), "pack_timers"))
 		p.add("Move the backup timer of the old "+l.Name+" to "+first.Name, locally(take.shell()+";", on(l.Host(), "for_timers stop").shell()),
-			append(there, Condition{on(l.Host(), "has_timers"), "it has one"})...)
-		asked = append(asked, allTrue(there))
+			append(present, Condition{on(l.Host(), "has_timers"), "it has one"})...)
+		asked = append(asked, allTrue(present))
 	}
 	if len(asked) == 0 {
 		return
 	}
 	conditions := []Condition{{locally("! {", strings.Join(asked, " && ")+"; }"), "an old machine is gone"}}
-	for _, h := range c.ManagerHosts() {
-		if h == first || slices.Contains(c.StayingManagers(), h) {
+	for _, h := range pl.ManagerHosts() {
+		if h == first || slices.Contains(pl.StayingManagers(), h) {
 			conditions = append(conditions, Condition{Command: on(h, "! has_timers")})
 		}
 	}
@@ -183,25 +183,25 @@ func (c Planner) moveTimers(p *Plan) {
 		append(conditions, Condition{locally("says_yes had_backups", first.Address), "the cluster has had backups, but has no timer left"})...)
 }
 
-func (c Planner) backupNotes() (notes []string) {
-	for _, l := range c.retiredManagers() {
+func (pl Planner) backupNotes() (notes []string) {
+	for _, l := range pl.retiredManagers() {
 		notes = append(notes, fmt.Sprintf("If the old %s made the nightly backups, %s takes over and needs room for them. "+
-			"The old backups stay in /var/lib/shearpin*-backup on %s.", l.Name, c.Hosts[0].Name, l.Address))
+			"The old backups stay in /var/lib/shearpin*-backup on %s.", l.Name, pl.Hosts[0].Name, l.Address))
 	}
 	return notes
 }
 
 // moveOnlyManager adds a single step, because no manager runs between its parts.
-func (c Planner) moveOnlyManager(p *Plan) {
+func (pl Planner) moveOnlyManager(p *Plan) {
 	const hasStore = "test -e /var/lib/shearpin/shearpin.db"
 	var parts []string
-	successor := c.Hosts[0]
-	for _, l := range slices.Backward(c.Change.Leaving) { // the manager that was retired last has the newest store
+	successor := pl.Hosts[0]
+	for _, l := range slices.Backward(pl.Change.Leaving) { // the manager that was retired last has the newest store
 		if l.Manager {
 			pack := on(l.Host(), "tar -c -f - cluster.yaml -C /var/lib/shearpin shearpin.db")
 			stop := Step{Command: on(l.Host(), "stop shearpin"), If: stillThere(l)}
 			take := Step{Command: on(successor, "take_store", l.Name).reading(pack), If: append(stillThere(l), Condition{Command: on(l.Host(), hasStore)})}
-			parts = append(parts, stop.guarded()+";", take.guarded()+";")
+			parts = append(parts, stop.guardedShell()+";", take.guardedShell()+";")
 		}
 	}
 	start := on(successor, hasStore, `|| fail "`+successor.Address, `has no store. Restore it there: see the runbook \"The only manager is lost\"."; start shearpin`)
@@ -213,19 +213,19 @@ func removeMembers(args ...string) Command {
 }
 
 // changeEtcd removes dead members before it adds new ones, and working members afterwards, to keep as many members working as possible.
-func (c Planner) changeEtcd(p *Plan) {
-	if c.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
-		inFile := Condition{on(c.Hosts[0], "! uses_etcd"), "the store is still in a file"}
-		for _, h := range c.ManagerHosts() {
-			p.add("Prepare an empty etcd on "+h.Name, withFiles(c.dir, h, `stop shearpin-etcd; set_aside /var/lib/shearpin-etcd; mv "$files"/etcd* .`), inFile)
+func (pl Planner) changeEtcd(p *Plan) {
+	if pl.Change.IntoEtcd { // until the store has moved, etcd is unused, and each attempt starts with an empty one
+		inFile := Condition{on(pl.Hosts[0], "! uses_etcd"), "the store is still in a file"}
+		for _, h := range pl.ManagerHosts() {
+			p.add("Prepare an empty etcd on "+h.Name, withFiles(pl.dir, h, `stop shearpin-etcd; set_aside /var/lib/shearpin-etcd; mv "$files"/etcd* .`), inFile)
 		}
-		for _, h := range c.ManagerHosts() {
+		for _, h := range pl.ManagerHosts() {
 			p.add("Start etcd on "+h.Name, on(h, "start shearpin-etcd"), inFile)
 		}
-		p.add("Move the store into etcd", withFiles(c.dir, c.Hosts[0], "move_store > /dev/null"), inFile)
+		p.add("Move the store into etcd", withFiles(pl.dir, pl.Hosts[0], "move_store > /dev/null"), inFile)
 	}
 	var old []string
-	for _, l := range c.WithoutSuccessor() {
+	for _, l := range pl.WithoutSuccessor() {
 		if l.Manager {
 			old = append(old, peerURL(l.Host()))
 		}
@@ -233,7 +233,7 @@ func (c Planner) changeEtcd(p *Plan) {
 	if len(old) > 0 {
 		p.add("Remove the old members of etcd that are down", removeMembers(append(old, "--down")...))
 	}
-	for _, h := range c.Named(c.Change.Promoted) {
+	for _, h := range pl.Named(pl.Change.Promoted) {
 		p.add("Add "+h.Name+" to etcd as a learner", on(h, "shearpin etcd join"))
 		p.add("Start etcd on "+h.Name, on(h, "start shearpin-etcd"))
 		p.add("Give "+h.Name+" a vote in etcd", on(h, "shearpin etcd promote"))
@@ -243,18 +243,18 @@ func (c Planner) changeEtcd(p *Plan) {
 	}
 }
 
-func (c Planner) changeManagers(p *Plan) {
-	if !c.Change.ChangesManagers() {
-		c.listNodes(p, c.Change.Nodes())
+func (pl Planner) changeManagers(p *Plan) {
+	if !pl.Change.ChangesManagers() {
+		pl.listNodes(p, pl.Change.Nodes())
 		return
 	}
-	for _, h := range c.ManagerHosts() {
-		if c.HasEtcd(h) {
+	for _, h := range pl.ManagerHosts() {
+		if pl.HasEtcd(h) {
 			p.add("Tell "+h.Name+" which managers are retired", on(h, "retire_managers").reading(locally("retired_certificates")))
 		}
-		p.add("Update the lists of nodes and managers on "+h.Name, withFiles(c.dir, h, "list_managers", strings.Join(c.Change.Nodes(), " ")))
+		p.add("Update the lists of nodes and managers on "+h.Name, withFiles(pl.dir, h, "list_managers", strings.Join(pl.Change.Nodes(), " ")))
 	}
-	for _, h := range slices.Concat(c.Named(c.Change.Promoted), c.StayingManagers()) { // new ones first, so that one can take over
+	for _, h := range slices.Concat(pl.Named(pl.Change.Promoted), pl.StayingManagers()) { // new ones first, so that one can take over
 		p.add("Restart the manager on "+h.Name, on(h, "systemctl --quiet enable shearpin; systemctl restart shearpin"))
 	}
 }

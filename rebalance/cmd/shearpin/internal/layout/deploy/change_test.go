@@ -61,10 +61,10 @@ func TestTheStepsOfAChange(t *testing.T) {
 		if c.Change.ID == before {
 			return "the same script"
 		}
-		said := fmt.Sprintln("managers:", layout.Names(c.ManagerHosts()))
+		output := fmt.Sprintln("managers:", layout.Names(c.ManagerHosts()))
 		if d.HasArg("steps") {
-			said += random.ReplaceAllString(describe(For(c, "cluster").ChangePlan()), "X")
+			output += random.ReplaceAllString(describe(For(c, "cluster").ChangePlan()), "X")
 		}
-		return said
+		return output
 	})
 }

@@ -15,51 +15,51 @@ import (
 const compareFolder = "Check that the folder is up to date"
 
 // claim adds the step that locks the machines and checks the folder. The joining hosts may not be part of the cluster yet.
-func (c Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
-	p.require("Lock the machines, and check that the folder is up to date", c.compare("new_run;", joining, leaving), "No machine has been changed.")
+func (pl Planner) claim(p *Plan, joining []layout.Host, leaving []layout.Leaving) {
+	p.require("Lock the machines, and check that the folder is up to date", pl.compare("new_run;", joining, leaving), "No machine has been changed.")
 }
 
 // CheckPlan only checks that the folder is up to date.
-func (c Planner) CheckPlan() *Plan {
+func (pl Planner) CheckPlan() *Plan {
 	p := &Plan{}
-	p.add(compareFolder, c.compare("", nil, nil))
+	p.add(compareFolder, pl.compare("", nil, nil))
 	return p
 }
 
-func (c Planner) compare(first string, joining []layout.Host, leaving []layout.Leaving) Command {
-	words := []string{"use_folder", shellPath(c.dir) + ";", first}
+func (pl Planner) compare(first string, joining []layout.Host, leaving []layout.Leaving) Command {
+	words := []string{"use_folder", shellPath(pl.dir) + ";", first}
 	claim := func(address, test string) { words = append(words, "claim", address, advice.Word(test)+";") }
-	for _, h := range c.Hosts {
+	for _, h := range pl.Hosts {
 		if slices.Contains(joining, h) {
 			claim(h.Address, "test -e agent.key") // an unused machine may have the history of a cluster that has retired it
 		} else {
 			claim(h.Address, "true")
 		}
 	}
-	known := slices.Clone(c.Hosts)
+	known := slices.Clone(pl.Hosts)
 	for _, l := range leaving {
 		known = append(known, l.Host())
-		if c.Change.Recovery == nil { // the history of a lost machine that runs again is ignored
+		if pl.Change.Recovery == nil { // the history of a lost machine that runs again is ignored
 			claim(l.Address, "test ! -e agent.key || has_key "+l.Key) // another cluster may have the address by now
 		}
 	}
 	words = append(words, "require_answer")
-	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") + c.compareUnrecorded(joining, known))
+	return locally(strings.Join(slices.DeleteFunc(words, func(word string) bool { return word == "" }), " ") + pl.compareUnrecorded(joining, known))
 }
 
 // compareUnrecorded is for a cluster that no command has given a history yet. It compares what the managers' machines know, and all machines' secrets.
-func (c Planner) compareUnrecorded(joining, known []layout.Host) string {
-	managers, cas := c.ManagerHosts(), "ca.pem etcd-ca.pem"
-	if c.IsUnfinished() {
-		managers = c.StayingManagers()
+func (pl Planner) compareUnrecorded(joining, known []layout.Host) string {
+	managers, cas := pl.ManagerHosts(), "ca.pem etcd-ca.pem"
+	if pl.IsUnfinished() {
+		managers = pl.StayingManagers()
 	}
 	joins := func(h layout.Host) bool { return slices.Contains(joining, h) }
-	running := slices.DeleteFunc(slices.Clone(c.Hosts), joins)
+	running := slices.DeleteFunc(slices.Clone(pl.Hosts), joins)
 	var addresses []string
 	for _, h := range known {
-		addresses = append(addresses, c.AllAddresses(h)...)
+		addresses = append(addresses, pl.AllAddresses(h)...)
 	}
-	if c.IsRecovering() { // it replaces the secrets, and a survivor's outdated list of nodes must not prevent it
+	if pl.IsRecovering() { // it replaces the secrets, and a survivor's outdated list of nodes must not prevent it
 		cas, running, addresses = "ca.pem", nil, nil
 	}
 	managers = slices.DeleteFunc(slices.Clone(managers), joins)
@@ -75,7 +75,7 @@ func (c Planner) compareUnrecorded(joining, known []layout.Host) string {
 	var text strings.Builder
 	for _, h := range managers { // a rebuilt folder has no files of machines that were down
 		fmt.Fprintf(&text, `; if [ -z "$recorded" ] && [ -d %s ] && is_up %s; then nodes=$(%s); check_nodes %s; fi`,
-			hostFolder(h, c.dir), h.Address, withFiles(c.dir, h, list).shell(), check)
+			hostFolder(h, pl.dir), h.Address, withFiles(pl.dir, h, list).shell(), check)
 	}
 	for _, h := range running {
 		fmt.Fprintf(&text, "; compare_secrets %s %s", h.Name, h.Address)
@@ -84,10 +84,10 @@ func (c Planner) compareUnrecorded(joining, known []layout.Host) string {
 }
 
 // begin adds the step that separates a plan's checks from its changes. Machines that leave get the history too, because an outdated folder may know no others.
-func (c Planner) begin(p *Plan) {
-	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(c.Hosts)...)
-	if c.IsUnfinished() && !c.IsRecovering() {
-		for _, l := range c.WithoutSuccessor() {
+func (pl Planner) begin(p *Plan) {
+	words := append([]string{"begin", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts)...)
+	if pl.IsUnfinished() && !pl.IsRecovering() {
+		for _, l := range pl.WithoutSuccessor() {
 			words = append(words, `"$(if`, allTrue(isThere(l))+"; then echo", l.Address+`; fi)"`)
 		}
 	}
@@ -95,8 +95,8 @@ func (c Planner) begin(p *Plan) {
 }
 
 // conclude adds the last step. first is the shell that marks the change as finished in the folder.
-func (c Planner) conclude(p *Plan, first ...string) {
-	p.add("Record that the change is finished", locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(c.Hosts))...))
+func (pl Planner) conclude(p *Plan, first ...string) {
+	p.add("Record that the change is finished", locally(slices.Concat(first, []string{"conclude", advice.Word(p.command)}, layout.AddressesOf(pl.Hosts))...))
 }
 
 // Remind adds notes for earlier work that is unfinished, and that the plan won't finish.
@@ -132,9 +132,9 @@ func (p *Plan) Remind(dir string) {
 }
 
 // FetchPlan copies the history and the encrypted folder of each machine that is up into the directory to, for folder.Update.
-func (c Planner) FetchPlan(to string) *Plan {
+func (pl Planner) FetchPlan(to string) *Plan {
 	p := &Plan{}
-	for _, h := range c.Hosts {
+	for _, h := range pl.Hosts {
 		fetch := locally("remote", h.Address, `"$(machine_functions); pack_record" >`, hostFolder(h, to))
 		p.add("Ask "+h.Name+" for the last change", fetch, Condition{Command: locally("is_up", h.Address)})
 	}

@@ -128,7 +128,7 @@ func (p *Plan) Script() string {
 		advice.Word(user), advice.Word(program), advice.Word(strings.Join(p.Operator.Down, " ")))
 	fmt.Fprintf(&text, "\nmachine_functions() {\ncat << 'END'\n%sEND\n}\n\n", functions("machine"))
 	for i, s := range p.Steps {
-		fmt.Fprintf(&text, "step %d/%d %s %s; %s\n", i+1, len(p.Steps), advice.Word(s.Name), advice.Word(s.Failure), s.guarded())
+		fmt.Fprintf(&text, "step %d/%d %s %s; %s\n", i+1, len(p.Steps), advice.Word(s.Name), advice.Word(s.Failure), s.guardedShell())
 	}
 	return text.String()
 }
@@ -150,8 +150,8 @@ func (p *Plan) Run(ctx context.Context, stdout, stderr io.Writer) error {
 	}
 }
 
-// guarded returns the shell for the step's command and its conditions.
-func (s Step) guarded() string {
+// guardedShell returns the shell for the step's command and its conditions.
+func (s Step) guardedShell() string {
 	if len(s.If) == 0 {
 		return s.shell()
 	}

@@ -19,7 +19,7 @@ import (
 func describe(p *Plan) string {
 	var text strings.Builder
 	for _, s := range p.Steps {
-		shell := strings.NewReplacer("./cluster/", "", "; else skip; fi", "; fi", "; else echo no; fi", "; fi").Replace(s.guarded())
+		shell := strings.NewReplacer("./cluster/", "", "; else skip; fi", "; fi", "; else echo no; fi", "; fi").Replace(s.guardedShell())
 		if strings.HasPrefix(s.Name, "Lock the machines") { // the rest is as in the plan check
 			shell, _, _ = strings.Cut(shell, "; require_answer")
 		}
@@ -84,9 +84,9 @@ func fakeMachines(t *testing.T, down string) {
 }
 
 func runPlan(t *testing.T, p *Plan) (string, error) {
-	var said strings.Builder
-	err := p.Run(t.Context(), &said, &said)
-	return said.String(), err
+	var output strings.Builder
+	err := p.Run(t.Context(), &output, &output)
+	return output.String(), err
 }
 
 func TestAMachineThatIsDownIsSkipped(t *testing.T) {
@@ -95,7 +95,7 @@ func TestAMachineThatIsDownIsSkipped(t *testing.T) {
 	p.add("First", on(down, "one"), isUp(down))
 	p.add("It's $second", on(up, `two '$x'`), isUp(up))
 	p.add("Third", on(down, "three"), isUp(down))
-	said, err := runPlan(t, p)
+	output, err := runPlan(t, p)
 	require.NoError(t, err)
 	assert.Equal(t, `[1/3] First
 timeout
@@ -107,17 +107,17 @@ root@db10 two '$x'
 db1 is down, and was skipped.
   skipped
 Done, except on the machines that are down: db1. Run this again when they are back.
-`, said)
+`, output)
 }
 
 func TestARetiredMachineIsNotExpectedBack(t *testing.T) {
 	fakeMachines(t, "a")
 	p := &Plan{}
 	p.clearMachine(layout.Leaving{Name: "n0", Address: "a"})
-	said, err := runPlan(t, p)
+	output, err := runPlan(t, p)
 	require.NoError(t, err)
-	assert.Contains(t, said, "never start again")
-	assert.NotContains(t, said, "when they are back")
+	assert.Contains(t, output, "never start again")
+	assert.NotContains(t, output, "when they are back")
 }
 
 func TestAPlanStopsAtTheFirstFailure(t *testing.T) {
@@ -127,9 +127,9 @@ func TestAPlanStopsAtTheFirstFailure(t *testing.T) {
 		{Name: "A machine is down", Command: on(layout.Host{Address: "a"}, "true").reading(locally("true"))},
 		{Name: "A condition gets no answer", Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, "true")}}},
 	} {
-		said, err := runPlan(t, &Plan{Steps: []Step{step, {Command: locally("true")}}})
+		output, err := runPlan(t, &Plan{Steps: []Step{step, {Command: locally("true")}}})
 		require.Error(t, err, step.Name)
-		assert.Contains(t, said, "Stopped at [1/2] "+step.Name)
+		assert.Contains(t, output, "Stopped at [1/2] "+step.Name)
 	}
 }
 
@@ -144,10 +144,10 @@ func TestCAsAndSecretsAreNotReplacedWithoutAMachine(t *testing.T) {
 	} {
 		fakeMachines(t, down)
 		for _, p := range plans {
-			said, err := runPlan(t, p)
+			output, err := runPlan(t, p)
 			require.Error(t, err)
-			assert.Contains(t, said, down+" is down, and can't be skipped")
-			assert.NotContains(t, said, "root@", "a command ran on a machine")
+			assert.Contains(t, output, down+" is down, and can't be skipped")
+			assert.NotContains(t, output, "root@", "a command ran on a machine")
 		}
 	}
 }
@@ -165,8 +165,8 @@ func TestTheChecksOnAMachine(t *testing.T) {
 		"require_etcd 3.7 3.7":                             "older than 3.7",
 		"require_etcd":                                     "is unknown",
 	} {
-		said, err := runPlan(t, &Plan{Steps: []Step{{Command: locally(`eval "$(machine_functions)";`, setUp, commands)}}})
-		assert.Equal(t, refusal == "", err == nil, "%s: %s", commands, said)
-		assert.Contains(t, said, refusal, commands)
+		output, err := runPlan(t, &Plan{Steps: []Step{{Command: locally(`eval "$(machine_functions)";`, setUp, commands)}}})
+		assert.Equal(t, refusal == "", err == nil, "%s: %s", commands, output)
+		assert.Contains(t, output, refusal, commands)
 	}
 }

@@ -37,33 +37,33 @@ func TestANoisyShellChangesNothing(t *testing.T) {
 		p.add("Yes", on(a, `echo "it's done"`), Condition{Command: on(a, "true")})
 		p.add("No", on(a, "echo wrong"), Condition{Command: on(a, "false")})
 		p.add("Pipe", on(b, "od -A n -t x1").reading(on(a, `printf '\000\377\n\001'`)))
-		said, err := runPlan(t, p)
-		require.NoError(t, err, said)
-		assert.Equal(t, "[1/3] Yes\nit's done\n[2/3] No\n  skipped\n[3/3] Pipe\n 00 ff 0a 01\n", said)
+		output, err := runPlan(t, p)
+		require.NoError(t, err, output)
+		assert.Equal(t, "[1/3] Yes\nit's done\n[2/3] No\n  skipped\n[3/3] Pipe\n 00 ff 0a 01\n", output)
 	}
 }
 
 func TestAnAnswerThatIsNeitherYesNorNoStopsThePlan(t *testing.T) {
 	inDirectories(t)
 	for _, condition := range []string{"echo chatter", "exit 0"} {
-		said, err := runPlan(t, &Plan{Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, condition)}}}}})
-		require.Error(t, err, said)
-		assert.Contains(t, said, "neither yes nor no")
+		output, err := runPlan(t, &Plan{Steps: []Step{{Command: locally("true"), If: []Condition{{Command: on(layout.Host{Address: "a"}, condition)}}}}})
+		require.Error(t, err, output)
+		assert.Contains(t, output, "neither yes nor no")
 	}
 }
 
 func TestASudoFailureIsNotReportedAsMachineDown(t *testing.T) {
 	inDirectories(t)
-	said, err := runShell(t, "admin", "on a 'touch ~/no-sudo'; up_or_gone a || true")
-	require.Error(t, err, said)
-	assert.Regexp(t, "(?s)a password is required.*a answers, but admin can't run commands as root", said)
+	output, err := runShell(t, "admin", "on a 'touch ~/no-sudo'; up_or_gone a || true")
+	require.Error(t, err, output)
+	assert.Regexp(t, "(?s)a password is required.*a answers, but admin can't run commands as root", output)
 }
 
 func TestALoginThatRunsNoCommandFails(t *testing.T) {
 	fakePrograms(t, map[string]string{"ssh": `echo Please log in as admin`})
-	said, err := runShell(t, "root", "on a true")
+	output, err := runShell(t, "root", "on a true")
 	require.Error(t, err)
-	assert.Contains(t, said, "Please log in as admin")
+	assert.Contains(t, output, "Please log in as admin")
 }
 
 // script writes a plan with one step to a file.
@@ -76,26 +76,26 @@ const lockA = "use_folder .; new_run; claim a true; "
 func TestOnlyOneRunHasTheLock(t *testing.T) {
 	inDirectories(t)
 	script(t, "other.sh", lockA+"echo the other has run")
-	said, err := runShell(t, "root", lockA+"! sh other.sh; on a 'echo carries on'")
-	require.NoError(t, err, said)
-	assert.Regexp(t, `(?s)Another command, of \S*@\S+, is working on these machines.*carries on`, said)
-	assert.NotContains(t, said, "the other has run")
+	output, err := runShell(t, "root", lockA+"! sh other.sh; on a 'echo carries on'")
+	require.NoError(t, err, output)
+	assert.Regexp(t, `(?s)Another command, of \S*@\S+, is working on these machines.*carries on`, output)
+	assert.NotContains(t, output, "the other has run")
 
-	said, err = runShell(t, "root", lockA+"kill -9 $$")
-	require.Error(t, err, said)
-	said, err = runShell(t, "root", "sh other.sh")
-	require.NoError(t, err, said)
-	assert.Contains(t, said, "the other has run")
+	output, err = runShell(t, "root", lockA+"kill -9 $$")
+	require.Error(t, err, output)
+	output, err = runShell(t, "root", "sh other.sh")
+	require.NoError(t, err, output)
+	assert.Contains(t, output, "the other has run")
 }
 
 func TestAnUnresponsiveRunLosesItsLockAndCanChangeNothing(t *testing.T) {
 	inDirectories(t)
 	script(t, "other.sh", lockA+"echo the other has run")
 	// The first run's heartbeats stop, but its connection stays open.
-	said, err := runShell(t, "root", "sleep() { command sleep 25; }; "+lockA+"sh other.sh; on a 'echo carries on'")
-	require.Error(t, err, said)
-	assert.Regexp(t, `(?s)has gone silent.*the other has run.*this run has lost its lock`, said)
-	assert.NotContains(t, said, "carries on")
+	output, err := runShell(t, "root", "sleep() { command sleep 25; }; "+lockA+"sh other.sh; on a 'echo carries on'")
+	require.Error(t, err, output)
+	assert.Regexp(t, `(?s)has gone silent.*the other has run.*this run has lost its lock`, output)
+	assert.NotContains(t, output, "carries on")
 }
 
 func TestTheOperatorsCommandOutlivesItsConnection(t *testing.T) {
@@ -110,11 +110,11 @@ func TestTheOperatorsCommandOutlivesItsConnection(t *testing.T) {
 		return len(text)
 	}
 	for i, status := range []string{"255", "0"} {
-		said, err := runShell(t, "root", "setsid sh attempt.sh > /dev/null 2>&1 & read -r line < started; kill -9 -$!; "+
+		output, err := runShell(t, "root", "setsid sh attempt.sh > /dev/null 2>&1 & read -r line < started; kill -9 -$!; "+
 			"! flock -n a/etc/shearpin true || exit 1; echo "+status+" > proceed; "+attempt)
-		assert.Equal(t, status == "0", err == nil, said)
-		assert.Contains(t, said, "before\nafter\n")
-		assert.Equal(t, status != "0", strings.Contains(said, "failed with the status 255"), said)
+		assert.Equal(t, status == "0", err == nil, output)
+		assert.Contains(t, output, "before\nafter\n")
+		assert.Equal(t, status != "0", strings.Contains(output, "failed with the status 255"), output)
 		assert.Equal(t, i+1, runs(), "only a failure that was reported leads to another run")
 	}
 }
@@ -133,8 +133,8 @@ func TestARefusedLoginOrHostKeyStopsThePlan(t *testing.T) {
 		"stdio forwarding failed\nConnection closed by UNKNOWN port 65535":           true,
 	} {
 		t.Setenv("MESSAGE", message)
-		said, err := runShell(t, "root", "up_or_gone a || true")
-		assert.Equal(t, isDown, err == nil, said)
-		assert.Contains(t, said, message)
+		output, err := runShell(t, "root", "up_or_gone a || true")
+		assert.Equal(t, isDown, err == nil, output)
+		assert.Contains(t, output, message)
 	}
 }

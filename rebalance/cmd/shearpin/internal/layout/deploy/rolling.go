@@ -62,8 +62,8 @@ func (r *Rolling) mark(what string) string {
 	return fmt.Sprintf("%s.%.4x", what, sha256.Sum256(fmt.Appendf(nil, "%q %q %t", r.Digest, r.Command, r.Reboot)))
 }
 
-// begun returns the file name that marks a host as possibly out of the map. It is the same for any work, so that a mistyped command can be corrected.
-func begun(h layout.Host) string { return h.Name + ".begun" }
+// begunMarker returns the file name that marks a host as possibly out of the map. It is the same for any work, so that a mistyped command can be corrected.
+func begunMarker(h layout.Host) string { return h.Name + ".begun" }
 
 // remaining puts the host that was interrupted first, and the leader last, so that the leader changes only once.
 func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
@@ -72,7 +72,7 @@ func (r *Rolling) remaining(hosts []layout.Host) (todo, done []layout.Host) {
 		switch {
 		case slices.Contains(r.Marks, r.mark(h.Name+".done")):
 			done = append(done, h)
-		case slices.Contains(r.Marks, begun(h)):
+		case slices.Contains(r.Marks, begunMarker(h)):
 			first = append(first, h)
 		case h.Name == r.Leader:
 			last = append(last, h)
@@ -92,26 +92,26 @@ type roller struct {
 }
 
 // RollingPlan does the work on each machine that still needs it. The work on a machine only begins when the cluster has settled.
-func (c Planner) RollingPlan(work Rolling) *Plan {
-	r := &roller{Rolling: work, dir: c.dir}
-	c.claim(&r.Plan, nil, nil)
+func (pl Planner) RollingPlan(work Rolling) *Plan {
+	r := &roller{Rolling: work, dir: pl.dir}
+	pl.claim(&r.Plan, nil, nil)
 	r.Steps[0].Run = "repeat=" + advice.Word(r.repeatCommand()) + "; " + r.Steps[0].Run // for mark in operator/rolling.sh
-	todo, done := r.remaining(c.Hosts)
-	r.add("Ask the machines for unfinished work", c.fetchMarks())
+	todo, done := r.remaining(pl.Hosts)
+	r.add("Ask the machines for unfinished work", pl.fetchMarks())
 	r.checkOrder(todo, done)
 	if len(done) > 0 {
 		r.Notes = append(r.Notes, fmt.Sprintf("An earlier run has finished %s. To begin again instead, first run: %s",
 			advice.And(layout.Names(done)), layout.CommandLine("restart --abandon")))
 	}
 	for _, h := range slices.Concat(todo, done) {
-		if !slices.Contains(r.Marks, begun(h)) { // a host that was interrupted may still be rebooting
+		if !slices.Contains(r.Marks, begunMarker(h)) { // a host that was interrupted may still be rebooting
 			r.requireUp("every machine has to take its turn", h)
 		}
 	}
 	if r.Package != "" && !r.StoreTooNew {
-		r.checkRelease(c.Hosts[0])
+		r.checkRelease(pl.Hosts[0])
 		mark := r.mark("store") // a later attempt would back up a store that the new release has changed
-		backup := r.shearpin("store backup " + privatePath(c.dir, "store.\"$(date +%Y%m%d-%H%M%S)\".backup"))
+		backup := r.shearpin("store backup " + privatePath(pl.dir, "store.\"$(date +%Y%m%d-%H%M%S)\".backup"))
 		r.add("Back up the store", locally(r.wait("--idle")+";", backup+"; copy_mark", mark), r.lacks(mark))
 	}
 	for _, h := range todo {
@@ -124,39 +124,39 @@ func (c Planner) RollingPlan(work Rolling) *Plan {
 	if !r.Force { // or there may be no leader to wait for
 		r.settle()
 	}
-	r.add("Record that all machines are done", locally(c.clearMarks()+"; echo All machines are done."))
+	r.add("Record that all machines are done", locally(pl.clearMarks()+"; echo All machines are done."))
 	return &r.Plan
 }
 
 // ProgressPlan checks that the folder is up to date, and copies the machines' marks into it.
-func (c Planner) ProgressPlan() *Plan {
-	p := c.CheckPlan()
-	p.Steps[0].Run += "; " + c.fetchMarks().Run
+func (pl Planner) ProgressPlan() *Plan {
+	p := pl.CheckPlan()
+	p.Steps[0].Run += "; " + pl.fetchMarks().Run
 	return p
 }
 
 // AbandonPlan brings back the node that unfinished work has taken out, and forgets that work. It
 // undoes nothing on the machines that are done.
-func (c Planner) AbandonPlan(work Rolling) *Plan {
-	r := &roller{Rolling: work, dir: c.dir}
-	c.claim(&r.Plan, nil, nil)
-	r.add("Ask the machines for unfinished work", c.fetchMarks())
-	for _, h := range c.Hosts {
+func (pl Planner) AbandonPlan(work Rolling) *Plan {
+	r := &roller{Rolling: work, dir: pl.dir}
+	pl.claim(&r.Plan, nil, nil)
+	r.add("Ask the machines for unfinished work", pl.fetchMarks())
+	for _, h := range pl.Hosts {
 		start := on(h, "systemctl start shearpin-engine").shell()
 		r.add(h.Name+": start the engine, add it back, and rebalance", locally(start+";", r.addBack(h)+";", r.rebalanceWhenUp()),
-			Condition{locally("test -e", r.path(begun(h))), "its restart was interrupted"}, isUp(h))
+			Condition{locally("test -e", r.path(begunMarker(h))), "its restart was interrupted"}, isUp(h))
 	}
-	r.add("Forget which machines are done", locally(c.clearMarks()))
+	r.add("Forget which machines are done", locally(pl.clearMarks()))
 	return &r.Plan
 }
 
-func (c Planner) fetchMarks() Command {
-	fetches := layout.Texts(c.Hosts, func(h layout.Host) string { return "fetch_marks " + h.Name + " " + h.Address + ";" })
-	return locally(slices.Concat(fetches, []string{"tidy_marks"}, layout.Names(c.Hosts))...)
+func (pl Planner) fetchMarks() Command {
+	fetches := layout.Texts(pl.Hosts, func(h layout.Host) string { return "fetch_marks " + h.Name + " " + h.Address + ";" })
+	return locally(slices.Concat(fetches, []string{"tidy_marks"}, layout.Names(pl.Hosts))...)
 }
 
-func (c Planner) clearMarks() string {
-	return "clear_marks " + strings.Join(layout.Texts(c.Hosts, func(h layout.Host) string { return h.Address }), " ")
+func (pl Planner) clearMarks() string {
+	return "clear_marks " + strings.Join(layout.Texts(pl.Hosts, func(h layout.Host) string { return h.Address }), " ")
 }
 
 // checkOrder stops a plan that was made from outdated marks. It would leave out a machine, or wait
@@ -165,8 +165,8 @@ func (r *roller) checkOrder(todo, done []layout.Host) {
 	isDone := func(h layout.Host) string { return "test -e " + r.path(r.mark(h.Name+".done")) }
 	tests := layout.Texts(done, isDone)
 	for i, h := range todo {
-		if i > 0 && !slices.Contains(r.Marks, begun(h)) {
-			tests = append(tests, r.lacks(begun(h)).Run+" || "+isDone(todo[i-1]))
+		if i > 0 && !slices.Contains(r.Marks, begunMarker(h)) {
+			tests = append(tests, r.lacks(begunMarker(h)).Run+" || "+isDone(todo[i-1]))
 		}
 	}
 	if len(tests) > 0 {
@@ -187,8 +187,8 @@ func (r *roller) upgrade(h layout.Host) {
 func (r *roller) restart(h layout.Host) {
 	restarted, done := r.mark(h.Name+".restarted"), r.mark(h.Name+".done")
 	before, after := r.lacks(restarted), r.lacks(done)
-	begin := r.forget(h) + "; " + r.set(h, begun(h))
-	r.settle(before, r.lacks(begun(h)))
+	begin := r.forget(h) + "; " + r.set(h, begunMarker(h))
+	r.settle(before, r.lacks(begunMarker(h)))
 	// A repeated run skips that wait, because this node may be out. So the next step checks the cluster again.
 	if r.InPlace {
 		r.add(h.Name+": check the cluster again", locally(r.wait("--healthy --managers")+";", begin),
@@ -209,7 +209,7 @@ func (r *roller) restart(h layout.Host) {
 	}
 	// Even a node that restarts in place may have been failed over, automatically.
 	r.add(h.Name+": add it back", locally(r.addBack(h)), after)
-	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begun(h))+";", r.set(h, done)), after)
+	r.add(h.Name+": rebalance", locally(r.rebalanceWhenUp()+"; rm -f", r.path(begunMarker(h))+";", r.set(h, done)), after)
 }
 
 func (r *roller) addBack(h layout.Host) string {

@@ -28,9 +28,9 @@ func newTeam(t *testing.T) team {
 	m := team{t, fourHosts()}
 	m.cluster.Hosts = m.cluster.Hosts[:3]
 	require.NoError(t, os.WriteFile("hook", []byte(`[ ! -e b/ran ] || exit 255`), 0o600))
-	said, err := runPlan(t, m.plan("ann"))
-	require.Error(t, err, said)
-	require.FileExists(t, "b/ran", said)
+	output, err := runPlan(t, m.plan("ann"))
+	require.Error(t, err, output)
+	require.FileExists(t, "b/ran", output)
 	require.NoError(t, os.Remove("hook"))
 	return m
 }
@@ -45,9 +45,9 @@ func (m team) plan(dir string) *Plan {
 // run returns the nodes that a plan has added back.
 func (m team) run(p *Plan) string {
 	m.t.Helper()
-	said, err := runPlan(m.t, p)
-	require.NoError(m.t, err, said)
-	return strings.ReplaceAll(strings.Join(regexp.MustCompile(`add-back n\d`).FindAllString(said, -1), " "), "add-back ", "")
+	output, err := runPlan(m.t, p)
+	require.NoError(m.t, err, output)
+	return strings.ReplaceAll(strings.Join(regexp.MustCompile(`add-back n\d`).FindAllString(output, -1), " "), "add-back ", "")
 }
 
 func (m team) restart(dir string) string {
@@ -70,9 +70,9 @@ func TestAnotherOperatorContinuesARollingRestart(t *testing.T) {
 	assert.Equal(t, "n1 n2", m.restart("bob"))
 	assert.Equal(t, []int{1, 1, 1}, m.commands())
 
-	said, err := runPlan(t, m.plan("ann"))
+	output, err := runPlan(t, m.plan("ann"))
 	require.Error(t, err, "her folder still says that n0 is done")
-	assert.Contains(t, said, "Make a new plan")
+	assert.Contains(t, output, "Make a new plan")
 	assert.NoDirExists(t, layout.Progress("ann"))
 }
 

@@ -21,7 +21,7 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 	long.Only(t)
 	const call = `echo >> calls; [ $(wc -l < calls) -ne $FAIL_AT ] || exit 1; `
 	fakePrograms(t, map[string]string{"shearpin": call + `echo "$*" >&2`, "ssh": echoingSSH(call)})
-	deeds := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
+	actions := regexp.MustCompile(`wait --settled|hand-over n\d|root@. systemctl restart|add-back n\d|rebalance --`)
 	turn := func(h layout.Host) []string {
 		return []string{"wait --settled", "hand-over " + h.Name, "root@" + h.Address + " systemctl restart", "add-back " + h.Name, "rebalance --"}
 	}
@@ -46,7 +46,7 @@ func TestARollingRestartContinuesWhereItHasStopped(t *testing.T) {
 		if strings.Contains(before, "n1: hand over") {
 			first, second = second, first
 		}
-		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}), slices.Compact(deeds.FindAllString(before+after, -1)), before+after)
+		assert.Equal(t, slices.Concat(turn(first), turn(second), []string{"wait --settled"}), slices.Compact(actions.FindAllString(before+after, -1)), before+after)
 		assert.NoDirExists(t, layout.Progress("my cluster"))
 	}
 }
@@ -59,10 +59,10 @@ func TestARollingRestartStopsWhenItHasLostItsLock(t *testing.T) {
 			fakePrograms(t, map[string]string{"shearpin": `echo "$*" >&2; case $* in '` + during + `'*) echo other run > a/run/shearpin-machines.lock; esac`})
 			c := fourHosts()
 			c.Hosts = c.Hosts[:1]
-			said, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin"}))
-			require.Error(t, err, said)
-			assert.Contains(t, said, "this run has lost its lock")
-			assert.NotContains(t, said, next)
+			output, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin"}))
+			require.Error(t, err, output)
+			assert.Contains(t, output, "this run has lost its lock")
+			assert.NotContains(t, output, next)
 		})
 	}
 }
@@ -72,9 +72,9 @@ func TestUnfinishedRollingWorkIsNamedWithItsCommand(t *testing.T) {
 	fakePrograms(t, map[string]string{"shearpin": ""})
 	c := fourHosts()
 	c.Hosts = c.Hosts[:1]
-	said, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin", Command: "exit 1", Reboot: true}))
-	require.Error(t, err, said)
+	output, err := runPlan(t, For(c, "cluster").RollingPlan(Rolling{Program: "shearpin", Command: "exit 1", Reboot: true}))
+	require.Error(t, err, output)
 	p := For(c, "cluster").StartPlan(nil, nil)
 	p.Remind("cluster")
-	assert.Contains(t, p.String(), "Finish it with: shearpin machines restart --run 'exit 1' --reboot\n", said)
+	assert.Contains(t, p.String(), "Finish it with: shearpin machines restart --run 'exit 1' --reboot\n", output)
 }

@@ -7,34 +7,34 @@ import (
 )
 
 // SecretsPlan installs the secrets from folder.NewSecrets.
-func (c Planner) SecretsPlan() *Plan {
-	p, next := &Plan{Notes: []string{agentsRestart, "The old tokens stop working."}, command: layout.CommandLine("replace-secrets")}, privatePath(c.dir, layout.NextSecrets)
-	c.claim(p, nil, nil)
+func (pl Planner) SecretsPlan() *Plan {
+	p, next := &Plan{Notes: []string{agentsRestart, "The old tokens stop working."}, command: layout.CommandLine("replace-secrets")}, privatePath(pl.dir, layout.NextSecrets)
+	pl.claim(p, nil, nil)
 	p.add("Check that the secrets are being replaced", locally("test -d", next, `|| { say "The secrets have already been replaced."; exit 0; }`))
-	p.requireUp("it would keep the old password, and be locked out", c.Hosts...)
-	for _, h := range c.Hosts {
+	p.requireUp("it would keep the old password, and be locked out", pl.Hosts...)
+	for _, h := range pl.Hosts {
 		p.check("Check the configuration of "+h.Name, on(h, "require_node; check_password"))
 	}
-	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", c.ManagerHosts()) // after an interruption, only some machines have the leader's token
-	c.requireNodes(p)
+	p.chooseManager("shearpin wait --idle --timeout 1m > /dev/null", pl.ManagerHosts()) // after an interruption, only some machines have the leader's token
+	pl.requireNodes(p)
 	p.awaitAgents()
-	c.begin(p)
-	for _, h := range c.Hosts {
+	pl.begin(p)
+	for _, h := range pl.Hosts {
 		p.add("Make "+h.Name+" accept both passwords", on(h, "same password || add_second_password; systemctl reload shearpin-agent; await_engine").with(next))
 	}
-	for _, h := range c.Hosts {
+	for _, h := range pl.Hosts {
 		files := "password " + layout.ReadToken
-		if c.HasManager(h) {
+		if pl.HasManager(h) {
 			files = strings.Join(layout.Secrets, " ")
 		}
 		// The restart also ends requests that were made with the old tokens.
 		p.add("Use the new password and tokens on "+h.Name, on(h, "use_secrets", files+"; restart_outdated shearpin-agent shearpin").with(next))
 	}
 	p.awaitAgents()
-	for _, h := range c.Hosts {
+	for _, h := range pl.Hosts {
 		p.add("Drop the old password on "+h.Name, on(h, "[ ! -e second.password ] || drop_second_password"))
 	}
-	p.add("Update the folder", c.updateCopies(layout.NextSecrets))
-	c.conclude(p, "cp", next+"/*", privatePath(c.dir, "")+"; remove_atomically", next+";")
+	p.add("Update the folder", pl.updateCopies(layout.NextSecrets))
+	pl.conclude(p, "cp", next+"/*", privatePath(pl.dir, "")+"; remove_atomically", next+";")
 	return p
 }

@@ -23,14 +23,14 @@ var remoteCommand = regexp.MustCompile(`\b(?:on_manager|(?:on|feed|claim|try_don
 
 // allPlans returns a plan of each kind, and of each kind of change.
 func allPlans(t *testing.T) []*Plan {
-	c := For(fourHosts(), "my cluster")
+	pl := For(fourHosts(), "my cluster")
 	plans := []*Plan{
-		c.StartPlan(c.Hosts, nil), c.StartPlan(c.Hosts[3:], c.Hosts[:3]), c.FetchPlan("fetched"), c.SecretsPlan(), c.StoreTooNewPlan(),
-		c.TrustPlan(c.Hosts[3:], c.Hosts[:3], false), c.SwitchPlan(nil, c.Hosts, nil), c.DropPlan(),
+		pl.StartPlan(pl.Hosts, nil), pl.StartPlan(pl.Hosts[3:], pl.Hosts[:3]), pl.FetchPlan("fetched"), pl.SecretsPlan(), pl.StoreTooNewPlan(),
+		pl.TrustPlan(pl.Hosts[3:], pl.Hosts[:3], false), pl.SwitchPlan(nil, pl.Hosts, nil), pl.DropPlan(),
 	}
 	for _, work := range []Rolling{{}, {Package: "new.deb"}, {Command: "true", Reboot: true, InPlace: true}} {
 		work.Program = "shearpin"
-		plans = append(plans, c.RollingPlan(work))
+		plans = append(plans, pl.RollingPlan(work))
 	}
 	for _, change := range []struct {
 		from, to int
@@ -42,13 +42,13 @@ func allPlans(t *testing.T) []*Plan {
 		successor := layout.Host{Name: "n4", Address: map[int]string{1: "fd00::5", 3: "a"}[change.from]}
 		_, err := cluster.Alter(dir, change.retire, []layout.Host{successor}, change.to)
 		require.NoError(t, err)
-		plans = append(plans, For(cluster, c.dir).ChangePlan())
+		plans = append(plans, For(cluster, pl.dir).ChangePlan())
 	}
 	dir := t.TempDir()
 	require.NoError(t, os.CopyFS(filepath.Join(dir, layout.Private), os.DirFS("../testdata/recovering")))
 	recovering, err := layout.Read(dir)
 	require.NoError(t, err)
-	return append(plans, For(recovering, c.dir).ForecastPlan(), For(recovering, c.dir).ChangePlan())
+	return append(plans, For(recovering, pl.dir).ForecastPlan(), For(recovering, pl.dir).ChangePlan())
 }
 
 func TestGeneratedScriptsPassShellcheck(t *testing.T) {
@@ -57,8 +57,8 @@ func TestGeneratedScriptsPassShellcheck(t *testing.T) {
 	var steps, remote []string
 	for _, p := range allPlans(t) {
 		for _, step := range p.Steps {
-			steps = append(steps, step.guarded())
-			for _, found := range remoteCommand.FindAllStringSubmatch(step.guarded(), -1) {
+			steps = append(steps, step.guardedShell())
+			for _, found := range remoteCommand.FindAllStringSubmatch(step.guardedShell(), -1) {
 				remote = append(remote, "(lock; "+strings.ReplaceAll(found[1], `'\''`, "'")+")")
 			}
 		}
@@ -70,7 +70,7 @@ func TestGeneratedScriptsPassShellcheck(t *testing.T) {
 	} {
 		command := exec.CommandContext(t.Context(), shellcheck, "--norc", "--shell=sh", "-")
 		command.Stdin = strings.NewReader(script)
-		said, err := command.CombinedOutput()
-		assert.NoError(t, err, "%s", said)
+		output, err := command.CombinedOutput()
+		assert.NoError(t, err, "%s", output)
 	}
 }

@@ -86,22 +86,22 @@ func (p *Plan) chooseManager(test string, managers []layout.Host) {
 
 // chooseDonor picks the machine whose settings the arriving hosts inherit. It prefers a manager that
 // stays, then one that leaves, and then any node.
-func (c Planner) chooseDonor(p *Plan, arriving []layout.Host) {
+func (pl Planner) chooseDonor(p *Plan, arriving []layout.Host) {
 	if len(arriving) == 0 {
 		return
 	}
 	var staying, leaving, others []string
-	for _, h := range c.Hosts {
+	for _, h := range pl.Hosts {
 		switch try := "try_donor " + h.Address + " 'test -e agent.key'"; {
 		case slices.Contains(arriving, h):
-		case c.HasManager(h):
+		case pl.HasManager(h):
 			staying = append(staying, try)
 		default:
 			others = append(others, try)
 		}
 	}
-	if len(staying) == 0 && c.Change != nil {
-		for _, l := range c.retiredManagers() {
+	if len(staying) == 0 && pl.Change != nil {
+		for _, l := range pl.retiredManagers() {
 			leaving = append(leaving, "try_donor "+l.Address+" 'has_key "+l.Key+"'")
 		}
 	}
@@ -110,17 +110,17 @@ func (c Planner) chooseDonor(p *Plan, arriving []layout.Host) {
 	}
 }
 
-func (c Planner) checkPackages(p *Plan, h layout.Host) {
+func (pl Planner) checkPackages(p *Plan, h layout.Host) {
 	command := "require_package"
-	if c.HasEtcd(h) {
+	if pl.HasEtcd(h) {
 		command += "; require_etcd 3.6.5"
 	}
 	p.check(fmt.Sprintf("Check the packages on %s (%s)", h.Name, h.Address), on(h, command))
 }
 
-func (c Planner) join(p *Plan, hosts []layout.Host) {
+func (pl Planner) join(p *Plan, hosts []layout.Host) {
 	for _, h := range hosts {
-		add := advice.NotMember(h.Name, h.At(layout.EnginePort), h.Group, h.At(layout.AgentPort), "", c.SystemPort)
+		add := advice.NotMember(h.Name, h.At(layout.EnginePort), h.Group, h.At(layout.AgentPort), "", pl.SystemPort)
 		p.add("Add the node "+h.Name, onManager("shearpin wait --idle > /dev/null;", add.Command))
 	}
 }
@@ -131,70 +131,70 @@ const awaitAgents = "shearpin wait --idle --up > /dev/null"
 func (p *Plan) rebalance() { p.add("Rebalance", onManager(awaitAgents+"; shearpin rebalance")) }
 
 // listNodes updates the entries of some nodes in the managers' configurations.
-func (c Planner) listNodes(p *Plan, nodes []string) {
-	for _, h := range c.ManagerHosts() {
-		p.add("Update the list of nodes on "+h.Name, withFiles(c.dir, h, "list_nodes", strings.Join(nodes, " ")), isUp(h))
+func (pl Planner) listNodes(p *Plan, nodes []string) {
+	for _, h := range pl.ManagerHosts() {
+		p.add("Update the list of nodes on "+h.Name, withFiles(pl.dir, h, "list_nodes", strings.Join(nodes, " ")), isUp(h))
 	}
 }
 
 // StartPlan starts the added hosts, which form a new cluster or join as plain nodes, and replaces the certificates of the renewed ones.
-func (c Planner) StartPlan(added, renewed []layout.Host) *Plan {
+func (pl Planner) StartPlan(added, renewed []layout.Host) *Plan {
 	p := &Plan{command: layout.CommandLine("add", layout.Arguments(added)...)}
 	if len(added) == 0 {
 		p.command = layout.CommandLine("renew")
 	}
-	c.claim(p, added, nil)
+	pl.claim(p, added, nil)
 	send := withInherited
-	if slices.Contains(added, c.Hosts[0]) { // a new cluster
-		send = func(h layout.Host, words ...string) Command { return withFiles(c.dir, h, words...) }
+	if slices.Contains(added, pl.Hosts[0]) { // a new cluster
+		send = func(h layout.Host, words ...string) Command { return withFiles(pl.dir, h, words...) }
 	} else {
-		c.chooseDonor(p, added)
+		pl.chooseDonor(p, added)
 	}
 	for _, h := range added {
-		c.checkPackages(p, h)
+		pl.checkPackages(p, h)
 		command := `check_files; check_manager "$files"`
-		if c.HasEtcd(h) {
+		if pl.HasEtcd(h) {
 			command += "; check_member"
 		}
 		p.check("Check the configuration of "+h.Name, send(h, command))
 	}
 	if len(renewed) > 0 {
 		p.Notes = append(p.Notes, "The services load their new certificates without a restart.")
-		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(c.dir, layout.Replacement)),
+		p.require("Check that the CAs are not being replaced", locally("test ! -d", privatePath(pl.dir, layout.Replacement)),
 			"The CAs are being replaced, which renews all certificates: finish that instead.")
 	}
-	if len(added) > 0 && !slices.Contains(added, c.Hosts[0]) { // an unused machine answers too, but can't show that the folder is up to date
-		p.chooseManager("true", c.ManagerHosts())
+	if len(added) > 0 && !slices.Contains(added, pl.Hosts[0]) { // an unused machine answers too, but can't show that the folder is up to date
+		p.chooseManager("true", pl.ManagerHosts())
 	}
-	c.begin(p)
+	pl.begin(p)
 	for _, h := range renewed {
-		p.add("Replace the certificates of "+h.Name, withFiles(c.dir, h, "renew_certificates"), isUp(h))
+		p.add("Replace the certificates of "+h.Name, withFiles(pl.dir, h, "renew_certificates"), isUp(h))
 	}
 	if len(added) > 0 {
-		c.start(p, added, send)
+		pl.start(p, added, send)
 	}
-	c.conclude(p)
+	pl.conclude(p)
 	return p
 }
 
-func (c Planner) start(p *Plan, added []layout.Host, send func(layout.Host, ...string) Command) {
+func (pl Planner) start(p *Plan, added []layout.Host, send func(layout.Host, ...string) Command) {
 	for _, h := range added {
 		units := "shearpin-engine shearpin-agent"
-		if c.HasEtcd(h) {
+		if pl.HasEtcd(h) {
 			units += " shearpin-etcd"
 		}
-		if c.HasManager(h) {
+		if pl.HasManager(h) {
 			units += " shearpin"
 		}
 		p.add("Start "+h.Name, send(h, "install_files; start", units))
 	}
-	if slices.Contains(added, c.Hosts[0]) {
-		p.chooseManager("true", c.ManagerHosts())
+	if slices.Contains(added, pl.Hosts[0]) {
+		p.chooseManager("true", pl.ManagerHosts())
 		p.add("Wait until the cluster works", onManager(advice.Started().Command))
-		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", c.Hosts[0].At(layout.ControlPort), layout.Access(c.dir, "admin.token")))
+		p.Notes = append(p.Notes, fmt.Sprintf("The page will be at https://%s, and its token is in %s.", pl.Hosts[0].At(layout.ControlPort), layout.Access(pl.dir, "admin.token")))
 		return
 	}
-	c.join(p, added)
+	pl.join(p, added)
 	p.rebalance()
-	c.listNodes(p, layout.Names(added))
+	pl.listNodes(p, layout.Names(added))
 }

@@ -18,9 +18,9 @@ func (r *roller) checkRelease(manager layout.Host) {
 }
 
 // StoreTooNewPlan only succeeds if the store's format keeps the managers from leading.
-func (c Planner) StoreTooNewPlan() *Plan {
+func (pl Planner) StoreTooNewPlan() *Plan {
 	p := &Plan{}
-	tests := layout.Texts(c.ManagerHosts(), func(h layout.Host) string { return on(h, "is_store_too_new").shell() })
+	tests := layout.Texts(pl.ManagerHosts(), func(h layout.Host) string { return on(h, "is_store_too_new").shell() })
 	p.require("Check whether the store's format keeps the managers from leading", locally(strings.Join(tests, " || ")),
 		"No manager's machine confirms that, so the upgrade needs a leader.")
 	return p

@@ -23,8 +23,8 @@ import (
 	"github.com/shearpin/shearpin/supervisor"
 )
 
-// stage is a manager with all its processes between scripted nodes.
-type stage struct {
+// scriptedCluster is a manager with all its processes between scripted nodes.
+type scriptedCluster struct {
 	t       *testing.T
 	limit   time.Duration
 	ctx     context.Context
@@ -35,30 +35,30 @@ type stage struct {
 	conns   int
 	jitter  func(time.Duration) time.Duration
 	metrics prometheus.Registerer
-	nodes   map[string]*puppet
+	nodes   map[string]*scriptedNode
 	manager *Manager
 	system  *actors.System
-	news    *actors.Subscription[Event]
+	events  *actors.Subscription[Event]
 	tree    *actors.Subscription[supervisor.Event]
 	started map[string]*actors.PID
 	// c and p are the nodes' ends of the two connections once the replication is up.
 	c, p *peer
 }
 
-// onStage runs a test in virtual time, over pipes. prepare may change the cluster before the manager starts.
-func onStage(t *testing.T, prepare func(*stage), story func(*stage)) {
+// withScriptedCluster runs a test in virtual time, over pipes. prepare may change the cluster before the manager starts.
+func withScriptedCluster(t *testing.T, prepare func(*scriptedCluster), story func(*scriptedCluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		s := &stage{t: t, limit: time.Hour, dial: net.Pipe}
+		s := &scriptedCluster{t: t, limit: time.Hour, dial: net.Pipe}
 		s.open(prepare)
 		story(s)
 	})
 }
 
-// onTCP is onStage in real time over loopback, for what pipes can't do.
-func onTCP(t *testing.T, story func(*stage)) {
+// onTCP is withScriptedCluster in real time over loopback, for what pipes can't do.
+func onTCP(t *testing.T, story func(*scriptedCluster)) {
 	t.Helper()
-	s := &stage{t: t, limit: 20 * time.Second}
+	s := &scriptedCluster{t: t, limit: 20 * time.Second}
 	s.dial = func() (near, far net.Conn) {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(t, err)
@@ -73,11 +73,11 @@ func onTCP(t *testing.T, story func(*stage)) {
 	story(s)
 }
 
-func (s *stage) open(prepare func(*stage)) {
-	s.nodes, s.started = map[string]*puppet{}, map[string]*actors.PID{}
+func (s *scriptedCluster) open(prepare func(*scriptedCluster)) {
+	s.nodes, s.started = map[string]*scriptedNode{}, map[string]*actors.PID{}
 	for _, name := range []string{"n0", "n1", "n2"} {
-		s.nodes[name] = &puppet{
-			t: s.t, stage: s, opened: make(chan *peer, 64), conns: map[net.Conn]bool{},
+		s.nodes[name] = &scriptedNode{
+			t: s.t, cluster: s, opened: make(chan *peer, 64), conns: map[net.Conn]bool{},
 			replies: map[mcbp.Opcode]reply{},
 		}
 	}
@@ -87,7 +87,7 @@ func (s *stage) open(prepare func(*stage)) {
 	ctx, cancel := context.WithTimeout(context.Background(), s.limit)
 	s.ctx, s.system = ctx, actors.NewSystem(actors.Options{})
 	events, tree := actors.NewBus[Event](), actors.NewBus[supervisor.Event]()
-	s.news, s.tree = events.Subscribe(1024), tree.Subscribe(1024)
+	s.events, s.tree = events.Subscribe(1024), tree.Subscribe(1024)
 	var err error
 	s.manager, err = Start(ctx, Options{
 		System: s.system, Bucket: "orders", Consumer: "n1", Connections: s.conns, Limits: s.limits, Log: s.log, Events: events, SupervisorEvents: tree,
@@ -106,7 +106,7 @@ func (s *stage) open(prepare func(*stage)) {
 			assert.NoError(s.t, err)
 		}
 		assert.NoError(s.t, s.system.Close(context.WithoutCancel(ctx)))
-		s.news.Close()
+		s.events.Close()
 		s.tree.Close()
 		cancel()
 		for _, n := range s.nodes {
@@ -121,7 +121,7 @@ func (s *stage) open(prepare func(*stage)) {
 }
 
 // apply asks for streams from n0. -vb-1 asks for the end of a stream.
-func (s *stage) apply(vbs ...int) <-chan error {
+func (s *scriptedCluster) apply(vbs ...int) <-chan error {
 	changes := map[uint16]string{}
 	for _, vb := range vbs {
 		if vb < 0 {
@@ -133,23 +133,23 @@ func (s *stage) apply(vbs ...int) <-chan error {
 	return s.in(func() error { return s.manager.Apply(s.ctx, 1, "", changes) })
 }
 
-func (s *stage) takeover(vb uint16) <-chan error {
+func (s *scriptedCluster) takeover(vb uint16) <-chan error {
 	return s.in(func() error { return s.manager.Takeover(s.ctx, 1, "move", vb, "n0") })
 }
 
-func (s *stage) in(f func() error) <-chan error {
+func (s *scriptedCluster) in(f func() error) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- f() }()
 	return done
 }
 
 // replication waits until both connections are open.
-func (s *stage) replication() {
+func (s *scriptedCluster) replication() {
 	s.c, s.p = s.nodes["n1"].open(), s.nodes["n0"].open()
 }
 
 // up opens streams. Their opaques count from 1.
-func (s *stage) up(vbs ...int) {
+func (s *scriptedCluster) up(vbs ...int) {
 	done := s.apply(vbs...)
 	if s.c == nil {
 		s.replication()
@@ -167,7 +167,7 @@ func (s *stage) up(vbs ...int) {
 }
 
 // request is a vbucket's STREAM_REQ and its answer, through the relay.
-func (s *stage) request(vb uint16, n uint32) {
+func (s *scriptedCluster) request(vb uint16, n uint32) {
 	req := &mcbp.Packet{Opcode: mcbp.OpDCPStreamReq, VBucket: vb, Opaque: streamOpaque(n), Extras: make([]byte, 48)}
 	s.c.write(req)
 	assert.Equal(s.t, req.Frame(), s.p.read())
@@ -181,16 +181,16 @@ func endOf(vb uint16, n uint32, reason mcbp.EndReason) *mcbp.Packet {
 }
 
 // crash waits for the next crash to be published.
-func (s *stage) crash() ReplicationCrashed {
+func (s *scriptedCluster) crash() ReplicationCrashed {
 	for {
-		if crash, ok := next(s, s.news.C()).(ReplicationCrashed); ok {
+		if crash, ok := next(s, s.events.C()).(ReplicationCrashed); ok {
 			return crash
 		}
 	}
 }
 
 // exit waits for the next exit that a supervisor sees.
-func (s *stage) exit() supervisor.Event {
+func (s *scriptedCluster) exit() supervisor.Event {
 	for {
 		if e := s.event(); e.Kind == supervisor.ChildExited {
 			return e
@@ -198,7 +198,7 @@ func (s *stage) exit() supervisor.Event {
 	}
 }
 
-func (s *stage) event() supervisor.Event {
+func (s *scriptedCluster) event() supervisor.Event {
 	e := next(s, s.tree.C())
 	if e.Kind == supervisor.ChildStarted {
 		s.started[e.ID] = e.PID
@@ -207,7 +207,7 @@ func (s *stage) event() supervisor.Event {
 }
 
 // process waits until a child with that name has started.
-func (s *stage) process(id string) *actors.PID {
+func (s *scriptedCluster) process(id string) *actors.PID {
 	for s.started[id] == nil {
 		s.event()
 	}
@@ -215,7 +215,7 @@ func (s *stage) process(id string) *actors.PID {
 }
 
 // quiet requires that nothing has died since the last check.
-func (s *stage) quiet() {
+func (s *scriptedCluster) quiet() {
 	s.t.Helper()
 	synctest.Wait()
 	for len(s.tree.C()) > 0 {
@@ -225,9 +225,9 @@ func (s *stage) quiet() {
 }
 
 // bothClosed requires that both sockets get closed, and returns the last frames on them.
-func (s *stage) bothClosed() (c, p []mcbp.Frame) { return s.c.rest(), s.p.rest() }
+func (s *scriptedCluster) bothClosed() (c, p []mcbp.Frame) { return s.c.rest(), s.p.rest() }
 
-func (s *stage) status() ReplicationStatus {
+func (s *scriptedCluster) status() ReplicationStatus {
 	status, err := s.manager.Status(s.ctx)
 	require.NoError(s.t, err)
 	require.Len(s.t, status.Links, 1)
@@ -235,7 +235,7 @@ func (s *stage) status() ReplicationStatus {
 }
 
 // next waits for an expected value.
-func next[T any](s *stage, c <-chan T) T {
+func next[T any](s *scriptedCluster, c <-chan T) T {
 	s.t.Helper()
 	var zero T
 	select {
@@ -248,11 +248,11 @@ func next[T any](s *stage, c <-chan T) T {
 	}
 }
 
-// puppet is a node that answers handshakes and statistics, and leaves everything after the DCP_OPEN to the test.
-type puppet struct {
-	t      *testing.T
-	stage  *stage
-	opened chan *peer
+// scriptedNode is a node that answers handshakes and statistics, and leaves everything after the DCP_OPEN to the test.
+type scriptedNode struct {
+	t       *testing.T
+	cluster *scriptedCluster
+	opened  chan *peer
 
 	mu sync.Mutex
 	// replies override the answer to an opcode.
@@ -271,7 +271,7 @@ type puppet struct {
 
 // peer is the node's end of an open DCP connection.
 type peer struct {
-	s      *stage
+	s      *scriptedCluster
 	conn   net.Conn
 	raw    net.Conn
 	open   mcbp.Frame
@@ -295,17 +295,17 @@ func refuse(status mcbp.Status) reply {
 }
 
 // on overrides the answer to an opcode; nil restores it.
-func (n *puppet) on(op mcbp.Opcode, r reply) {
+func (n *scriptedNode) on(op mcbp.Opcode, r reply) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.replies[op] = r
 }
 
 // open waits for a connection that is open. Earlier ones were closed because the other node refused theirs.
-func (n *puppet) open() *peer {
-	n.stage.t.Helper()
+func (n *scriptedNode) open() *peer {
+	n.cluster.t.Helper()
 	for {
-		p := next(n.stage, n.opened)
+		p := next(n.cluster, n.opened)
 		select {
 		case <-p.gone:
 		default:
@@ -314,7 +314,7 @@ func (n *puppet) open() *peer {
 	}
 }
 
-func (n *puppet) connect(ctx context.Context, _, _ string) (net.Conn, error) {
+func (n *scriptedNode) connect(ctx context.Context, _, _ string) (net.Conn, error) {
 	n.mu.Lock()
 	hanging := n.hanging
 	n.mu.Unlock()
@@ -322,7 +322,7 @@ func (n *puppet) connect(ctx context.Context, _, _ string) (net.Conn, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	near, far := n.stage.dial()
+	near, far := n.cluster.dial()
 	n.mu.Lock()
 	n.conns[far] = true
 	n.mu.Unlock()
@@ -330,7 +330,7 @@ func (n *puppet) connect(ctx context.Context, _, _ string) (net.Conn, error) {
 	return near, nil
 }
 
-func (n *puppet) close() {
+func (n *scriptedNode) close() {
 	n.mu.Lock()
 	for conn := range n.conns {
 		_ = conn.Close()
@@ -340,35 +340,35 @@ func (n *puppet) close() {
 }
 
 // forsaken requires that nobody holds a connection to the node any more.
-func (n *puppet) forsaken() {
-	n.stage.t.Helper()
+func (n *scriptedNode) forsaken() {
+	n.cluster.t.Helper()
 	synctest.Wait()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for conn := range n.conns {
-		assert.ErrorIs(n.stage.t, conn.SetDeadline(time.Time{}), io.ErrClosedPipe, "a connection is open")
+		assert.ErrorIs(n.cluster.t, conn.SetDeadline(time.Time{}), io.ErrClosedPipe, "a connection is open")
 	}
 }
 
-func (n *puppet) seen() []mcbp.Frame {
+func (n *scriptedNode) receivedFrames() []mcbp.Frame {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return slices.Clone(n.requests)
 }
 
 // serve answers until a DCP_OPEN succeeds. Then it only reads.
-func (n *puppet) serve(raw net.Conn) {
+func (n *scriptedNode) serve(raw net.Conn) {
 	defer raw.Close()
 	n.mu.Lock()
 	mute, trickle := n.mute, n.trickle
 	n.mu.Unlock()
 	if mute {
-		<-n.stage.ctx.Done()
+		<-n.cluster.ctx.Done()
 		return
 	}
 	conn := raw
-	if n.stage.tls != nil {
-		conn = tls.Server(raw, n.stage.tls)
+	if n.cluster.tls != nil {
+		conn = tls.Server(raw, n.cluster.tls)
 	}
 	for {
 		f, err := readOne(conn)
@@ -389,12 +389,12 @@ func (n *puppet) serve(raw net.Conn) {
 			return
 		}
 		if f.Opcode() == mcbp.OpDCPOpen && answer.Status == mcbp.StatusSuccess {
-			p := &peer{s: n.stage, conn: conn, raw: raw, open: f, frames: make(chan mcbp.Frame, 4096), gone: make(chan struct{})}
+			p := &peer{s: n.cluster, conn: conn, raw: raw, open: f, frames: make(chan mcbp.Frame, 4096), gone: make(chan struct{})}
 			n.opened <- p
 			defer close(p.gone)
 			defer close(p.frames)
 			if n.deaf {
-				<-n.stage.ctx.Done()
+				<-n.cluster.ctx.Done()
 				return
 			}
 			for {
@@ -423,7 +423,7 @@ func writeSlowly(w io.Writer, b []byte, pause time.Duration) (n int, err error) 
 	return n, err
 }
 
-func (n *puppet) answer(f mcbp.Frame) *mcbp.Packet {
+func (n *scriptedNode) answer(f mcbp.Frame) *mcbp.Packet {
 	n.mu.Lock()
 	r := n.replies[f.Opcode()]
 	n.mu.Unlock()
@@ -441,7 +441,7 @@ func (n *puppet) answer(f mcbp.Frame) *mcbp.Packet {
 }
 
 // statistics are the answers before the empty one.
-func (n *puppet) statistics(f mcbp.Frame) (all []byte) {
+func (n *scriptedNode) statistics(f mcbp.Frame) (all []byte) {
 	if f.Opcode() != mcbp.OpStat {
 		return nil
 	}
@@ -503,8 +503,8 @@ func (p *peer) rest() []mcbp.Frame {
 	}
 }
 
-// arrived waits until everything is idle, and returns the received frames.
-func (p *peer) arrived() []mcbp.Frame {
+// receivedFrames waits until everything is idle, and returns the received frames.
+func (p *peer) receivedFrames() []mcbp.Frame {
 	synctest.Wait()
 	var all []mcbp.Frame
 	for {

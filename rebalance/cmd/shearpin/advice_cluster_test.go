@@ -26,8 +26,8 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// troubled is a cluster whose operator follows the product's advice. Nodes and manager run in this process, commands in a shell.
-type troubled struct {
+// faultyCluster is a cluster whose operator follows the product's advice. Nodes and manager run in this process, commands in a shell.
+type faultyCluster struct {
 	faults *fault.Script
 	t      *testing.T
 	dir    string // with cluster.yaml; its path is short
@@ -45,10 +45,10 @@ const slow = 100 * time.Millisecond
 // quiet configures a manager whose janitor runs once at the start, and then only after an event or on request.
 const quiet = "store: s.db\ncontrol: {socket: c.sock}\njanitor_interval: 1h\n"
 
-// newTroubled starts n0, n1, …, and a manager that knows the first of them and has a bucket with documents.
-func newTroubled(t *testing.T, nodes, known, replicas int) *troubled {
+// newFaultyCluster starts n0, n1, …, and a manager that knows the first of them and has a bucket with documents.
+func newFaultyCluster(t *testing.T, nodes, known, replicas int) *faultyCluster {
 	t.Helper()
-	c := &troubled{t: t, dir: shortDir(t), rest: quiet + fmt.Sprintf("buckets: [{name: orders, vbuckets: 8, replicas: %d}]\n", replicas)}
+	c := &faultyCluster{t: t, dir: shortDir(t), rest: quiet + fmt.Sprintf("buckets: [{name: orders, vbuckets: 8, replicas: %d}]\n", replicas)}
 	c.faults = fault.NewScript(1)
 	for i := range nodes {
 		c.nodes = append(c.nodes, c.startNode(i, ""))
@@ -72,7 +72,7 @@ func shortDir(t *testing.T) string {
 }
 
 // startNode starts a node on the files of number i.
-func (c *troubled) startNode(i int, addr string) *kvnode.Node {
+func (c *faultyCluster) startNode(i int, addr string) *kvnode.Node {
 	c.t.Helper()
 	name := fmt.Sprintf("n%d", i)
 	var node *kvnode.Node
@@ -87,19 +87,19 @@ func (c *troubled) startNode(i int, addr string) *kvnode.Node {
 }
 
 // startAgents starts an agent for each node.
-func (c *troubled) startAgents() {
+func (c *faultyCluster) startAgents() {
 	c.t.Helper()
 	for _, node := range c.nodes {
-		name, door := node.Name(), "unix:"+filepath.Join(c.dir, node.Name()+".sock")
-		text := fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %s.state}", name, node.Addr(), door, name)
+		name, endpoint := node.Name(), "unix:"+filepath.Join(c.dir, node.Name()+".sock")
+		text := fmt.Sprintf("{node: %s, engine: %q, listen: %q, state: %s.state}", name, node.Addr(), endpoint, name)
 		require.NoError(c.t, os.WriteFile(filepath.Join(c.dir, name+".yaml"), []byte(text), 0o600))
 		new(service).start(c.t, c.dir, filepath.Join(c.dir, name+".log"), "agent", "--config", name+".yaml")
-		c.says("shearpin nodes edit "+name+" --agent "+door, "its agent at")
+		c.awaitOutput("shearpin nodes edit "+name+" --agent "+endpoint, "its agent at")
 	}
 	c.healthy()
 }
 
-func (c *troubled) configure(known int) {
+func (c *faultyCluster) configure(known int) {
 	c.t.Helper()
 	text := c.rest + "nodes:\n"
 	for _, node := range c.nodes[:known] {
@@ -109,7 +109,7 @@ func (c *troubled) configure(known int) {
 }
 
 // start starts the manager.
-func (c *troubled) start() {
+func (c *faultyCluster) start() {
 	c.t.Helper()
 	settings, err := config.Load(filepath.Join(c.dir, "cluster.yaml"))
 	require.NoError(c.t, err)
@@ -123,7 +123,7 @@ func (c *troubled) start() {
 }
 
 // stop stops the manager, if it runs.
-func (c *troubled) stop() {
+func (c *faultyCluster) stop() {
 	if c.manager == nil {
 		return
 	}
@@ -134,7 +134,7 @@ func (c *troubled) stop() {
 }
 
 // awaitReady waits until the manager has created its buckets.
-func (c *troubled) awaitReady() {
+func (c *faultyCluster) awaitReady() {
 	c.t.Helper()
 	api := client.NewSocketClient(c.manager.Socket())
 	defer api.Close()
@@ -145,7 +145,7 @@ func (c *troubled) awaitReady() {
 }
 
 // load writes all documents, which reach all replicas.
-func (c *troubled) load() {
+func (c *faultyCluster) load() {
 	c.t.Helper()
 	c.awaitReady()
 	var seeds []string
@@ -157,26 +157,26 @@ func (c *troubled) load() {
 }
 
 // healthy waits until nothing is missing.
-func (c *troubled) healthy() {
+func (c *faultyCluster) healthy() {
 	c.t.Helper()
 	c.require("shearpin wait --healthy --timeout 1m")
 }
 
-// run runs a line in a shell and returns what it prints, whatever its exit status.
-func (c *troubled) run(line string) (printed string, err error) {
+// run runs a line in a shell and returns its output, regardless of its exit status.
+func (c *faultyCluster) run(line string) (printed string, err error) {
 	c.t.Helper()
 	return shell(c.t, c.dir, line)
 }
 
 // require runs a line that must succeed.
-func (c *troubled) require(line string) {
+func (c *faultyCluster) require(line string) {
 	c.t.Helper()
 	printed, err := c.run(line)
 	require.NoError(c.t, err, printed)
 }
 
 // follow runs the commands that a text advises. The text must have the command as it is; known has each placeholder, followed by its value.
-func (c *troubled) follow(text string, way advice.Advice, known ...string) {
+func (c *faultyCluster) follow(text string, way advice.Advice, known ...string) {
 	c.t.Helper()
 	require.NotEmpty(c.t, way.Command)
 	require.Contains(c.t, text, way.Command)
@@ -184,7 +184,7 @@ func (c *troubled) follow(text string, way advice.Advice, known ...string) {
 }
 
 // reads requires that a text has some advice, but doesn't run its command.
-func (c *troubled) reads(text string, way advice.Advice) {
+func (c *faultyCluster) reads(text string, way advice.Advice) {
 	c.t.Helper()
 	if way.Command != "" {
 		require.Contains(c.t, text, way.Command)
@@ -194,13 +194,13 @@ func (c *troubled) reads(text string, way advice.Advice) {
 }
 
 // requireDocuments requires that no acknowledged write is lost.
-func (c *troubled) requireDocuments() {
+func (c *faultyCluster) requireDocuments() {
 	c.t.Helper()
 	c.documents.require(c.t)
 }
 
-// says repeats a command until what it prints contains all the words.
-func (c *troubled) says(line string, words ...string) (printed string) {
+// awaitOutput repeats a command until its output contains all the words.
+func (c *faultyCluster) awaitOutput(line string, words ...string) (printed string) {
 	c.t.Helper()
 	require.Eventually(c.t, func() bool {
 		printed, _ = c.run(line)
@@ -215,7 +215,7 @@ func (c *troubled) says(line string, words ...string) (printed string) {
 }
 
 // connect connects directly to a node.
-func (c *troubled) connect(i int) *kv.Client {
+func (c *faultyCluster) connect(i int) *kv.Client {
 	c.t.Helper()
 	client, err := kv.Connect(c.t.Context(), kv.Endpoint{Node: c.nodes[i].Name(), Addr: c.nodes[i].Addr()}, "orders")
 	require.NoError(c.t, err)
@@ -224,7 +224,7 @@ func (c *troubled) connect(i int) *kv.Client {
 }
 
 // set writes documents to a copy that no client would find.
-func (c *troubled) set(i int, vb uint16, documents int) {
+func (c *faultyCluster) set(i int, vb uint16, documents int) {
 	c.t.Helper()
 	client := c.connect(i)
 	for n := range documents {
@@ -234,14 +234,14 @@ func (c *troubled) set(i int, vb uint16, documents int) {
 }
 
 // chains returns the vbucket map.
-func (c *troubled) chains() (chains vbmap.Map) {
+func (c *faultyCluster) chains() (chains vbmap.Map) {
 	c.t.Helper()
 	ask(c.t, c.manager.Socket(), "/buckets/orders/map", &chains)
 	return chains
 }
 
 // activeOn returns a vbucket whose active is on a node.
-func (c *troubled) activeOn(node string) string {
+func (c *faultyCluster) activeOn(node string) string {
 	c.t.Helper()
 	vb := slices.IndexFunc(c.chains(), func(chain vbmap.Chain) bool { return chain.Active() == node })
 	require.GreaterOrEqual(c.t, vb, 0)

@@ -13,38 +13,38 @@ import (
 )
 
 // A node without a manager is all that an application needs. When a manager takes it over and moves its vbuckets, the
-// application goes on with the same connection.
+// application continues with the same connection.
 func TestTheSDKUsesANodeWithoutAManager(t *testing.T) {
 	for name, account := range map[string]struct{ user, password string }{
 		"with an account": {user, password},
 		"without one":     {},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newEmptySite(t)
+			pc := newEmptyCluster(t)
 			for i := range 3 {
 				node, addr := fmt.Sprintf("n%d", i), freeAddress(t)
-				args := []string{"kvnode", "--listen", addr, "--name", node, "--data", s.path(node)}
+				args := []string{"kvnode", "--listen", addr, "--name", node, "--data", pc.path(node)}
 				if i == 0 {
 					args = append(args, "--bucket", fmt.Sprintf("%s:%d", bucketName, vbuckets))
 				}
 				if account.user != "" {
 					args = append(args, "--user", account.user)
 				}
-				p := s.shearpin(node, args...)
+				p := pc.shearpin(node, args...)
 				p.addr, p.env = addr, []string{"SHEARPIN_PASSWORD=" + account.password}
-				s.nodes = append(s.nodes, p)
+				pc.nodes = append(pc.nodes, p)
 				p.start()
 			}
-			cluster, err := gocb.Connect("couchbase://"+s.nodes[0].addr, gocb.ClusterOptions{
+			cluster, err := gocb.Connect("couchbase://"+pc.nodes[0].addr, gocb.ClusterOptions{
 				Username: account.user, Password: account.password,
-				TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: killPatience / 2, KVDurableTimeout: killPatience / 2, ConnectTimeout: killPatience / 2},
+				TimeoutsConfig:     gocb.TimeoutsConfig{KVTimeout: killTimeout / 2, KVDurableTimeout: killTimeout / 2, ConnectTimeout: killTimeout / 2},
 				AppTelemetryConfig: gocb.AppTelemetryConfig{Disabled: true},
 			})
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = cluster.Close(nil) })
-			require.NoError(t, cluster.WaitUntilReady(killPatience/4, nil))
+			require.NoError(t, cluster.WaitUntilReady(killTimeout/4, nil))
 			bucket := cluster.Bucket(bucketName)
-			require.NoError(t, bucket.WaitUntilReady(killPatience/4, nil))
+			require.NoError(t, bucket.WaitUntilReady(killTimeout/4, nil))
 			documents := bucket.DefaultCollection()
 			set := func(key string, value int) error {
 				for {
@@ -61,8 +61,8 @@ func TestTheSDKUsesANodeWithoutAManager(t *testing.T) {
 			require.NoError(t, collections.CreateCollection("_default", "orders", nil, late))
 			_, err = bucket.Collection("orders").Upsert("k", 1, &gocb.UpsertOptions{DurabilityLevel: gocb.DurabilityLevelPersistToMajority})
 			require.NoError(t, err)
-			s.nodes[0].kill()
-			s.nodes[0].start()
+			pc.nodes[0].kill()
+			pc.nodes[0].start()
 
 			written, stop := make([]int, 4), make(chan struct{})
 			var writing sync.WaitGroup
@@ -81,13 +81,13 @@ func TestTheSDKUsesANodeWithoutAManager(t *testing.T) {
 					}
 				})
 			}
-			s.manage(account.user, "")
-			s.complete("n0,n1,n2")
-			s.complete("n1,n2")
+			pc.manage(account.user, "")
+			pc.complete("n0,n1,n2")
+			pc.complete("n1,n2")
 			close(stop)
 			writing.Wait()
 			require.NoError(t, collections.CreateCollection("_default", "later", nil, late))
-			s.nodes[0].kill()
+			pc.nodes[0].kill()
 			requireValue := func(key string, value int) {
 				t.Helper()
 				var found int

@@ -19,7 +19,7 @@ import (
 )
 
 // agedStore returns the check of a store's age, and the guard that uses it, for the bucket orders on fake nodes.
-func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.StoreAge, *nodes.Guard) {
+func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.Staleness, *nodes.Guard) {
 	memory := store.NewMemory()
 	buckets, err := store.NewBuckets(t.Context(), memory)
 	require.NoError(t, err)
@@ -31,18 +31,18 @@ func agedStore(t *testing.T, world *fakeWorld, connect engineconn.Dial) (*nodes.
 	require.NoError(t, err)
 	engines := enginecmd.NewEngines(connect, func(string) string { return "" })
 	n := nodes.New(nodes.Options{Buckets: buckets, Members: catalog.NewMembers(config), Store: memory, Limits: &Limits{Query: time.Second}}, engines.Send)
-	return n.Age, n.Guard
+	return n.Staleness, n.Guard
 }
 
 // The janitor may compare a new bucket's copies while the check runs.
 func TestAStalenessCheckKeepsTheResultOfAConcurrentComparison(t *testing.T) {
 	world := newFakeWorld(1)
-	var age *nodes.StoreAge
-	age, guard := agedStore(t, world, func(node, bucket string) (engineconn.KV, error) {
-		age.Trust("orders", "n0")
+	var staleness *nodes.Staleness
+	staleness, guard := agedStore(t, world, func(node, bucket string) (engineconn.KV, error) {
+		staleness.Trust("orders", "n0")
 		return world.connect(node, bucket)
 	})
-	require.NoError(t, age.Check(t.Context(), "orders"))
+	require.NoError(t, staleness.Check(t.Context(), "orders"))
 	assert.NoError(t, guard.Problem(nodes.Change, "orders", ""))
 }
 
@@ -56,28 +56,28 @@ func publishNewerMap(t *testing.T, world *fakeWorld, node string) {
 func TestSilentNodesDoNotConfirmAStore(t *testing.T) {
 	world := newFakeWorld(2)
 	publishNewerMap(t, world, "n1")
-	age, guard := agedStore(t, world, world.connect)
+	staleness, guard := agedStore(t, world, world.connect)
 	var older *StoreOlderError
 
 	world.setDown("n0", true)
 	world.setDown("n1", true)
-	require.ErrorIs(t, age.Check(t.Context(), "orders"), nodes.ErrNobodyAnswered)
+	require.ErrorIs(t, staleness.Check(t.Context(), "orders"), nodes.ErrNobodyAnswered)
 	require.ErrorIs(t, guard.Pass(t.Context(), nodes.Change, "orders", ""), nodes.ErrNobodyAnswered)
 
 	world.setDown("n1", false)
-	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older)
+	require.ErrorAs(t, staleness.Check(t.Context(), "orders"), &older)
 	world.setDown("n0", false)
 	world.setDown("n1", true)
-	require.ErrorAs(t, age.Check(t.Context(), "orders"), &older, "the finding stands although the node is silent now")
+	require.ErrorAs(t, staleness.Check(t.Context(), "orders"), &older, "the finding stands although the node is silent now")
 }
 
 func TestANodeIsAskedForItsMapBeforeItGetsOurs(t *testing.T) {
 	world := newFakeWorld(2)
 	publishNewerMap(t, world, "n1")
-	age, guard := agedStore(t, world, world.connect)
+	staleness, guard := agedStore(t, world, world.connect)
 	world.setDown("n1", true)
-	require.NoError(t, age.Check(t.Context(), "orders"))
-	age.Trust("orders", "n0") // the janitor has compared the copies of n0
+	require.NoError(t, staleness.Check(t.Context(), "orders"))
+	staleness.Trust("orders", "n0") // the janitor has compared the copies of n0
 	require.NoError(t, guard.ForPublisher().Map(t.Context(), "orders", "n0"))
 
 	world.setDown("n1", false)

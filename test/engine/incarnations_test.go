@@ -66,8 +66,7 @@ func (b *bucket) touch(vb uint16, key string) {
 	require.Equal(b.t, mcbp.StatusSuccess, answer.Status())
 }
 
-// The entry that a crash adds to an active's failover log says how far the copy was when it was loaded, whatever has changed since. The changes of a
-// load that was never admitted lie between two entries.
+// The entry that a crash adds to an active's failover log says how far the copy was when it was loaded, whatever has changed since. The changes of an incarnation that was never admitted lie between two entries.
 func TestTheNewestBranchBeginsWhereAnActiveWasLoaded(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 10)
@@ -238,7 +237,7 @@ func TestALoadedPrepareCommitsBeforeAdmission(t *testing.T) {
 	assert.Equal(t, "3", b.stat("checkpoint", "vb_3:id_1:snap_start"))
 
 	replica := b.replica(3, "replica")
-	replica.confirm(3, replica.prepared())
+	replica.confirm(3, replica.awaitPrepare())
 	eventually(t, "the write is committed", func() bool { return b.copyOf(3).HighSeqno == 4 })
 	assert.Equal(t, "true", b.stat("", "ep_degraded_mode"))
 }
@@ -252,7 +251,7 @@ func TestADurableDeleteIsAcknowledgedBeforeAdmission(t *testing.T) {
 	client := b.beginDurably(mcbp.OpDelete, 3, "k1")
 	assert.Zero(t, b.copyOf(3).HighCompletedSeqno)
 	replica := b.replica(3, "replica")
-	replica.confirm(3, replica.prepared())
+	replica.confirm(3, replica.awaitPrepare())
 	assert.Equal(t, mcbp.StatusSuccess, client.until(mcbp.OpDelete, true).Status())
 	assert.EqualValues(t, 4, b.copyOf(3).HighSeqno)
 }
@@ -312,7 +311,7 @@ func TestDocumentsExpireBeforeAdmission(t *testing.T) {
 	})
 }
 
-// The uuid of CREATE_BUCKET belongs to one load. It isn't stored, and needn't be the one in the bucket's map.
+// The uuid of CREATE_BUCKET belongs to one incarnation. It isn't stored, and needn't be the one in the bucket's map.
 func TestEachIncarnationHasTheUUIDItWasCreatedWith(t *testing.T) {
 	b := createRestartable(t)
 	b.fill(3, 1)
@@ -330,9 +329,9 @@ func TestEachIncarnationHasTheUUIDItWasCreatedWith(t *testing.T) {
 
 	published := `{"rev":1,"revEpoch":1,"uuid":"of the map"}`
 	require.NoError(t, admin.SetClusterConfig(t.Context(), b.name, 1, 1, []byte(published)))
-	told, err := b.ClusterConfig(t.Context())
+	reported, err := b.ClusterConfig(t.Context())
 	require.NoError(t, err)
-	assert.JSONEq(t, published, string(told))
+	assert.JSONEq(t, published, string(reported))
 	assert.EqualValues(t, 1, b.copyOf(3).HighSeqno)
 }
 
@@ -359,7 +358,7 @@ func (b *bucket) loadSlowly() (release func()) {
 	}
 }
 
-// The statistics only say whether clients are admitted now. The timings of commands say whether they ever were, in this load.
+// The statistics only say whether clients are admitted now. The timings of commands say whether they ever were, in this incarnation.
 func TestABucketTellsWhetherItWasEverAdmitted(t *testing.T) {
 	realEngine(t, "timings of commands")
 	b := createRestartable(t)

@@ -13,9 +13,9 @@ import (
 	"github.com/shearpin/shearpin/rebalance/vbmap"
 )
 
-// Outlook predicts how many vbuckets a rebalance would move. Making the map takes a moment, or seconds for very large buckets, so a
+// Forecaster predicts how many vbuckets a rebalance would move. Making the map takes a moment, or seconds for very large buckets, so a
 // separate process does it. Document counts are not used: they affect which node gets which vbucket, but not how many move.
-type Outlook struct {
+type Forecaster struct {
 	system *actors.System
 
 	mu sync.Mutex
@@ -34,15 +34,15 @@ type forecast struct {
 	moves int
 }
 
-// NewOutlook returns a Forecaster for a process in the given system.
-func NewOutlook(system *actors.System) *Outlook {
-	return &Outlook{system: system, forecasts: map[string]*forecast{}}
+// NewForecaster returns a Forecaster for a process in the given system.
+func NewForecaster(system *actors.System) *Forecaster {
+	return &Forecaster{system: system, forecasts: map[string]*forecast{}}
 }
 
 // Moves returns how many vbuckets of a bucket have to move to be spread over the nodes. known is false if that is not known
 // before ctx ends.
-func (o *Outlook) Moves(ctx context.Context, doc store.BucketDoc, nodes []cluster.Node) (n int, known bool) {
-	f := o.forecast(doc, nodes)
+func (fc *Forecaster) Moves(ctx context.Context, doc store.BucketDoc, nodes []cluster.Node) (n int, known bool) {
+	f := fc.forecast(doc, nodes)
 	select {
 	case <-f.done:
 		return f.moves, true
@@ -51,30 +51,30 @@ func (o *Outlook) Moves(ctx context.Context, doc store.BucketDoc, nodes []cluste
 	}
 }
 
-func (o *Outlook) forecast(doc store.BucketDoc, nodes []cluster.Node) *forecast {
+func (fc *Forecaster) forecast(doc store.BucketDoc, nodes []cluster.Node) *forecast {
 	basis := basisOf(doc, nodes)
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if f := o.forecasts[doc.Name]; f != nil && f.basis == basis {
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
+	if f := fc.forecasts[doc.Name]; f != nil && f.basis == basis {
 		return f
 	}
 	f := &forecast{doc: doc, nodes: nodes, basis: basis, done: make(chan struct{})}
-	o.forecasts[doc.Name] = f
-	o.system.Whereis(OutlookName).Cast(f)
+	fc.forecasts[doc.Name] = f
+	fc.system.Whereis(ForecasterName).Cast(f)
 	return f
 }
 
 // Keep drops the forecasts of all buckets but these.
-func (o *Outlook) Keep(docs []store.BucketDoc) {
-	there := map[string]*forecast{}
-	o.mu.Lock()
-	defer o.mu.Unlock()
+func (fc *Forecaster) Keep(docs []store.BucketDoc) {
+	present := map[string]*forecast{}
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
 	for _, doc := range docs {
-		if f := o.forecasts[doc.Name]; f != nil {
-			there[doc.Name] = f
+		if f := fc.forecasts[doc.Name]; f != nil {
+			present[doc.Name] = f
 		}
 	}
-	o.forecasts = there
+	fc.forecasts = present
 }
 
 var basisSeed = maphash.MakeSeed()
@@ -98,13 +98,13 @@ func basisOf(doc store.BucketDoc, nodes []cluster.Node) uint64 {
 	return hash.Sum64()
 }
 
-// OutlookName is the name of the [OutlookProcess].
-const OutlookName = "outlook"
+// ForecasterName is the name of the [ForecastProcess].
+const ForecasterName = "outlook"
 
-// OutlookProcess computes forecasts one at a time.
-type OutlookProcess struct {
+// ForecastProcess computes forecasts one at a time.
+type ForecastProcess struct {
 	actors.Base
-	*Outlook
+	*Forecaster
 	Planner *Planner
 	Log     *slog.Logger
 	queue   []*forecast
@@ -114,13 +114,13 @@ type OutlookProcess struct {
 type forecastMade struct{}
 
 // Init drops all forecasts, because an earlier process may have died before it completed them.
-func (p *OutlookProcess) Init(*actors.Context) error {
+func (p *ForecastProcess) Init(*actors.Context) error {
 	p.Keep(nil)
 	return nil
 }
 
 // HandleCast queues a forecast.
-func (p *OutlookProcess) HandleCast(c *actors.Context, msg any) error {
+func (p *ForecastProcess) HandleCast(c *actors.Context, msg any) error {
 	f, ok := msg.(*forecast)
 	if !ok {
 		return p.Base.HandleCast(c, msg)
@@ -131,7 +131,7 @@ func (p *OutlookProcess) HandleCast(c *actors.Context, msg any) error {
 }
 
 // HandleInfo starts the next forecast.
-func (p *OutlookProcess) HandleInfo(c *actors.Context, msg any) error {
+func (p *ForecastProcess) HandleInfo(c *actors.Context, msg any) error {
 	if _, ok := msg.(forecastMade); !ok {
 		return p.Base.HandleInfo(c, msg)
 	}
@@ -140,7 +140,7 @@ func (p *OutlookProcess) HandleInfo(c *actors.Context, msg any) error {
 	return nil
 }
 
-func (p *OutlookProcess) next(c *actors.Context) {
+func (p *ForecastProcess) next(c *actors.Context) {
 	if p.busy || len(p.queue) == 0 {
 		return
 	}
@@ -148,7 +148,7 @@ func (p *OutlookProcess) next(c *actors.Context) {
 	p.queue, p.busy = p.queue[1:], true
 	c.Go(func(ctx context.Context) any {
 		defer close(f.done)
-		if !p.current(f) {
+		if !p.isNeeded(f) {
 			return forecastMade{}
 		}
 		target, err := p.Planner.Target(ctx, f.doc, f.nodes, nil)
@@ -161,12 +161,12 @@ func (p *OutlookProcess) next(c *actors.Context) {
 	})
 }
 
-// current reports whether the forecast is still needed.
-func (p *OutlookProcess) current(f *forecast) bool {
+// isNeeded reports whether the forecast is still needed.
+func (p *ForecastProcess) isNeeded(f *forecast) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.forecasts[f.doc.Name] == f
 }
 
-// OutlookTimeout is how long a status waits for maps that are being made.
-const OutlookTimeout = time.Second
+// ForecastTimeout is how long a status waits for maps that are being made.
+const ForecastTimeout = time.Second

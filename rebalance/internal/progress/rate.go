@@ -24,7 +24,7 @@ const (
 type progressSample struct {
 	at            time.Time
 	planned, done int
-	// work counts the moves that are over, including the parts done of those under way. worked is when it last grew.
+	// work counts the moves that are over, including the parts done of those in progress. worked is when it last grew.
 	work   float64
 	worked time.Time
 	items  itemCount
@@ -32,13 +32,13 @@ type progressSample struct {
 	carried uint64
 }
 
-// pace has samples of the last minutes, oldest first. They show how fast a bucket's moves are.
-type pace []progressSample
+// rateSamples has samples of the last minutes, oldest first. They show how fast a bucket's moves are.
+type rateSamples []progressSample
 
 // add adds a sample, unless the last one is recent. It drops old samples that are no longer needed to cover rateWindow and
 // rateMoves.
-func (p *pace) add(latest progressSample) {
-	s := *p
+func (rs *rateSamples) add(latest progressSample) {
+	s := *rs
 	if len(s) > 0 && latest.at.Sub(s[len(s)-1].at) < sampleInterval {
 		return
 	}
@@ -48,16 +48,16 @@ func (p *pace) add(latest progressSample) {
 	if len(s) >= maxSamples {
 		s = slices.Delete(s, maxSamples/4, maxSamples/4+1)
 	}
-	*p = append(s, latest)
+	*rs = append(s, latest)
 }
 
 // estimate returns the rate from the oldest sample until now, and how long the rest of the bucket takes at that rate: its
 // moves or its documents, whichever takes longer.
-func (p pace) estimate(now progressSample) (rate cluster.Rate, remaining time.Duration, known bool) {
-	if len(p) == 0 || now.at.Sub(p[0].at) < minSpan {
+func (rs rateSamples) estimate(now progressSample) (rate cluster.Rate, remaining time.Duration, known bool) {
+	if len(rs) == 0 || now.at.Sub(rs[0].at) < minSpan {
 		return cluster.Rate{}, 0, false
 	}
-	from := p[0]
+	from := rs[0]
 	span := now.at.Sub(from.at).Seconds()
 	rate = cluster.Rate{
 		Moves: float64(now.done-from.done) / span,

@@ -44,7 +44,7 @@ func (d documents) require(t *testing.T) {
 	require.Empty(t, lost)
 }
 
-// shell runs a line in a folder and returns what it prints, whatever its exit status.
+// shell runs a line in a folder and returns its output, regardless of its exit status.
 func shell(t *testing.T, dir, line string, vars ...string) (printed string, err error) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "bash", "-c", line)

@@ -11,47 +11,47 @@ import (
 	"github.com/shearpin/shearpin/dcp/mcbp"
 )
 
-// An engine loads a bucket from its files at each start, and may have lost changes by then. So every load gets an ID, which the engine keeps
+// An engine loads a bucket from its files at each start, and may have lost changes by then. So every incarnation gets an ID, which the engine keeps
 // as the bucket's "uuid" setting. All connections to a bucket close when it is unloaded, so the ID only has to be read once per connection.
 
-// loadPrefix distinguishes our IDs from a uuid that another manager has set, and may reuse after a restart.
-const loadPrefix = "load-"
+// incarnationPrefix distinguishes our IDs from a uuid that another manager has set, and may reuse after a restart.
+const incarnationPrefix = "load-"
 
-// NewLoadID returns the parameter for CREATE_BUCKET that gives the load a fresh ID.
-func NewLoadID() string { return "uuid=" + loadPrefix + rand.Text() + ";" }
+// NewIncarnationID returns the parameter for CREATE_BUCKET that gives the incarnation a fresh ID.
+func NewIncarnationID() string { return "uuid=" + incarnationPrefix + rand.Text() + ";" }
 
-// ErrRestarted means that a command relies on an earlier load of the bucket.
+// ErrRestarted means that a command relies on an earlier incarnation of the bucket.
 var ErrRestarted = errors.New("the engine may have restarted, so its copies must be compared with their replicas first")
 
-// knownLoad is the ID that was read over a connection.
-type knownLoad struct {
+// knownIncarnation is the ID that was read over a connection.
+type knownIncarnation struct {
 	client *kv.Client
 	id     string
 }
 
-func (s sessionKV) Pin(ctx context.Context) (_ KV, load string, err error) {
+func (s sessionKV) Pin(ctx context.Context) (_ KV, incarnation string, err error) {
 	if s.pinned, err = s.Client(ctx); err != nil {
 		return nil, "", err
 	}
-	if known := s.load.Load(); known != nil && known.client == s.pinned {
+	if known := s.incarnation.Load(); known != nil && known.client == s.pinned {
 		return s, known.id, nil
 	}
 	err = s.Stats(ctx, "uuid", func(key, value string) {
-		if key == "uuid" && strings.HasPrefix(value, loadPrefix) {
-			load = value
+		if key == "uuid" && strings.HasPrefix(value, incarnationPrefix) {
+			incarnation = value
 		}
 	})
 	if err != nil && !NotOffered(err) {
 		return nil, "", err
 	}
-	s.load.Store(&knownLoad{s.pinned, load})
-	return s, load, nil
+	s.incarnation.Store(&knownIncarnation{s.pinned, incarnation})
+	return s, incarnation, nil
 }
 
-// PinLoad is [KV].Pin for a command that relies on a load. It fails with [ErrRestarted] if the engine has another one. An empty ID matches any load.
-func PinLoad(ctx context.Context, bucket KV, wanted string) (KV, error) {
-	pinned, load, err := bucket.Pin(ctx)
-	if err == nil && wanted != "" && load != wanted {
+// PinIncarnation is [KV].Pin for a command that relies on an incarnation. It fails with [ErrRestarted] if the engine has another one. An empty ID matches any incarnation.
+func PinIncarnation(ctx context.Context, bucket KV, wanted string) (KV, error) {
+	pinned, incarnation, err := bucket.Pin(ctx)
+	if err == nil && wanted != "" && incarnation != wanted {
 		err = ErrRestarted
 	}
 	return pinned, err

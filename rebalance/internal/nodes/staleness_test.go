@@ -32,10 +32,10 @@ func TestABucketCanBeDeletedWhileItsCopiesAreCompared(t *testing.T) {
 	n := New(Options{Store: memory, Buckets: documents, Members: &catalog.Members{}}, nil)
 	require.NoError(t, n.Creator.SaveConfig(t.Context(), cluster.BucketConfig{Name: doc.Name}))
 	n.Creator.store = readStore{memory, func() {
-		n.Age.forget(doc.Name)
+		n.Staleness.forget(doc.Name)
 		deleted = true
 	}}
-	n.Age.known[doc.Name] = &bucketAge{answered: map[string]bool{"n1": true}}
-	require.NoError(t, n.Age.Compare(t.Context(), doc, nil))
+	n.Staleness.known[doc.Name] = &bucketStaleness{answered: map[string]bool{"n1": true}}
+	require.NoError(t, n.Staleness.Compare(t.Context(), doc, nil))
 	require.True(t, deleted)
 }

@@ -48,9 +48,9 @@ type Options struct {
 	Program string
 }
 
-// Site is a cluster of processes, and the folder with their configurations, logs and store. Its methods must not be called at the
+// Cluster is a cluster of processes, and the folder with their configurations, logs and store. Its methods must not be called at the
 // same time, except those of its processes.
-type Site struct {
+type Cluster struct {
 	opts    Options
 	program string
 	dir     string
@@ -66,41 +66,41 @@ type Site struct {
 // passwordVariable is the environment variable that passes the password to engines, agents and managers.
 const passwordVariable = "SHEARPIN_PASSWORD" //nolint:gosec // its name
 
-// New makes a site without processes. Close it when done.
-func New(opts Options) (*Site, error) {
+// New makes a cluster without processes. Close it when done.
+func New(opts Options) (*Cluster, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	s := &Site{opts: opts, program: cmp.Or(opts.Program, program), token: new(crypto.Text())}
-	if s.dir, err = os.MkdirTemp("", "shearpin-"); err != nil {
+	c := &Cluster{opts: opts, program: cmp.Or(opts.Program, program), token: new(crypto.Text())}
+	if c.dir, err = os.MkdirTemp("", "shearpin-"); err != nil {
 		return nil, err
 	}
-	if s.dir, err = filepath.Abs(s.dir); err != nil { // the processes run there
+	if c.dir, err = filepath.Abs(c.dir); err != nil { // the processes run there
 		return nil, err
 	}
-	if why := loopback.SocketProblem(filepath.Join(s.dir, "manager.sock")); why != "" {
-		return nil, errors.Join(fmt.Errorf("TMPDIR is too long: %s", why), os.RemoveAll(s.dir))
+	if why := loopback.SocketProblem(filepath.Join(c.dir, "manager.sock")); why != "" {
+		return nil, errors.Join(fmt.Errorf("TMPDIR is too long: %s", why), os.RemoveAll(c.dir))
 	}
-	s.parent = newParent()
-	return s, nil
+	c.parent = newParent()
+	return c, nil
 }
 
-// Dir is the folder of the site. It is removed at the end.
-func (s *Site) Dir() string { return s.dir }
+// Dir is the folder of the cluster. It is removed at the end.
+func (c *Cluster) Dir() string { return c.dir }
 
-func (s *Site) track(p *Process) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.processes = append(s.processes, p)
+func (c *Cluster) track(p *Process) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.processes = append(c.processes, p)
 }
 
 // Logs yields each line that a process has logged, process by process.
-func (s *Site) Logs() iter.Seq2[*Process, []byte] {
+func (c *Cluster) Logs() iter.Seq2[*Process, []byte] {
 	return func(yield func(*Process, []byte) bool) {
-		s.mu.Lock()
-		all := slices.Clone(s.processes)
-		s.mu.Unlock()
+		c.mu.Lock()
+		all := slices.Clone(c.processes)
+		c.mu.Unlock()
 		for _, p := range all {
 			text, _ := os.ReadFile(p.Log) // a missing log has no lines
 			for line := range bytes.Lines(text) {
@@ -113,16 +113,16 @@ func (s *Site) Logs() iter.Seq2[*Process, []byte] {
 }
 
 // Close kills all processes and removes their files.
-func (s *Site) Close() error {
-	s.mu.Lock()
-	all := s.processes
-	s.processes = nil
-	s.mu.Unlock()
+func (c *Cluster) Close() error {
+	c.mu.Lock()
+	all := c.processes
+	c.processes = nil
+	c.mu.Unlock()
 	for _, p := range all {
 		p.Kill()
 	}
-	s.parent.close()
-	return os.RemoveAll(s.dir)
+	c.parent.close()
+	return os.RemoveAll(c.dir)
 }
 
 // Node is a KV engine and its agent.
@@ -130,7 +130,7 @@ type Node struct {
 	// Member is the node's entry in the managers' configuration.
 	Member rebalance.Node
 	Engine *Process
-	// Agent is nil if the site has none. Monitoring is where its metrics are.
+	// Agent is nil if the cluster has none. Monitoring is where its metrics are.
 	Agent      *Process
 	Monitoring string
 	// Faults is the address of the engine's fault injection API, if the options enable it.
@@ -138,32 +138,32 @@ type Node struct {
 }
 
 // StartNode starts a new node.
-func (s *Site) StartNode(ctx context.Context, name string) (*Node, error) {
+func (c *Cluster) StartNode(ctx context.Context, name string) (*Node, error) {
 	n := &Node{Member: rebalance.Node{Name: name}}
 	var err error
 	if n.Member.Addr, err = FreeAddress(ctx); err != nil {
 		return nil, err
 	}
-	if s.opts.Faults {
+	if c.opts.Faults {
 		if n.Faults, err = FreeAddress(ctx); err != nil {
 			return nil, err
 		}
 	}
-	if err := s.StartEngine(ctx, n); err != nil {
+	if err := c.StartEngine(ctx, n); err != nil {
 		return nil, err
 	}
-	if s.opts.Agents {
+	if c.opts.Agents {
 		if n.Member.Agent, err = FreeAddress(ctx); err != nil {
 			return nil, err
 		}
 		if n.Monitoring, err = FreeAddress(ctx); err != nil {
 			return nil, err
 		}
-		if err := s.StartAgent(ctx, n); err != nil {
+		if err := c.StartAgent(ctx, n); err != nil {
 			return nil, err
 		}
 	}
-	s.nodes = append(s.nodes, n)
+	c.nodes = append(c.nodes, n)
 	return n, nil
 }
 
@@ -187,39 +187,39 @@ func FreeAddress(ctx context.Context) (addr string, err error) {
 }
 
 // StartEngine starts the engine of a node, or starts it again at the same address.
-func (s *Site) StartEngine(ctx context.Context, n *Node) (err error) {
-	args := append([]string{"kvnode", "--name", n.Member.Name, "--listen", n.Member.Addr}, s.opts.Engine...)
-	if login := s.opts.Credentials; login != nil {
+func (c *Cluster) StartEngine(ctx context.Context, n *Node) (err error) {
+	args := append([]string{"kvnode", "--name", n.Member.Name, "--listen", n.Member.Addr}, c.opts.Engine...)
+	if login := c.opts.Credentials; login != nil {
 		args = append(args, "--user", login.User)
 	}
 	if n.Faults != "" {
 		args = append(args, "--admin", n.Faults, "--data", "engine-"+n.Member.Name)
 	}
-	n.Engine, err = s.start(ctx, "engine-"+n.Member.Name, s.program, args...)
+	n.Engine, err = c.start(ctx, "engine-"+n.Member.Name, c.program, args...)
 	return err
 }
 
 // StartAgent starts the agent of a node, or starts it again at the same address.
-func (s *Site) StartAgent(ctx context.Context, n *Node) error {
-	trust, err := s.trust("agent-"+n.Member.Name, transport.Pairs{Agents: []string{n.Member.Name}})
+func (c *Cluster) StartAgent(ctx context.Context, n *Node) error {
+	trust, err := c.trust("agent-"+n.Member.Name, transport.Pairs{Agents: []string{n.Member.Name}})
 	if err != nil {
 		return err
 	}
-	path, err := s.write("agent-"+n.Member.Name+".yaml", s.common(map[string]any{
+	path, err := c.write("agent-"+n.Member.Name+".yaml", c.common(map[string]any{
 		"node": n.Member.Name, "engine": n.Member.Addr, "listen": n.Member.Agent, "state": "agent-" + n.Member.Name + ".state",
 		"monitoring": map[string]any{"listen": n.Monitoring}, "peer_tls": trust,
 	}))
 	if err != nil {
 		return err
 	}
-	n.Agent, err = s.start(ctx, "agent-"+n.Member.Name, s.program, "agent", "--config", path)
+	n.Agent, err = c.start(ctx, "agent-"+n.Member.Name, c.program, "agent", "--config", path)
 	return err
 }
 
 // Nodes returns the nodes started so far.
-func (s *Site) Nodes() []*Node { return s.nodes }
+func (c *Cluster) Nodes() []*Node { return c.nodes }
 
-// Manager is a manager process. It knows the nodes that the site had when the manager started, and those in its store.
+// Manager is a manager process. It knows the nodes that the cluster had when the manager started, and those in its store.
 type Manager struct {
 	*Process
 
@@ -235,49 +235,49 @@ func (m *Manager) Client() *client.Client { return client.NewSocketClient(m.Sock
 // DefaultStore is the store of managers for which no other is named.
 const DefaultStore = "store.db"
 
-// StartManager starts a manager on a store: a file in the folder of the site, or [InEtcd]. With etcd, it may start as a standby.
-func (s *Site) StartManager(ctx context.Context, name, store string) (*Manager, error) {
-	path, err := s.ConfigureManager(name, store)
+// StartManager starts a manager on a store: a file in the folder of the cluster, or [InEtcd]. With etcd, it may start as a standby.
+func (c *Cluster) StartManager(ctx context.Context, name, store string) (*Manager, error) {
+	path, err := c.ConfigureManager(name, store)
 	if err != nil {
 		return nil, err
 	}
-	process, err := s.start(ctx, name, s.program, "serve", "--config", path)
+	process, err := c.start(ctx, name, c.program, "serve", "--config", path)
 	if err != nil {
 		return nil, err
 	}
-	m := &Manager{Process: process, Socket: filepath.Join(s.dir, name+".sock")}
-	if s.opts.Page {
+	m := &Manager{Process: process, Socket: filepath.Join(c.dir, name+".sock")}
+	if c.opts.Page {
 		var up struct{ Addr string }
 		if err := json.Unmarshal(process.readyLine, &up); err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		m.Page = "http://" + up.Addr + "/#token=" + *s.token
+		m.Page = "http://" + up.Addr + "/#token=" + *c.token
 	}
 	return m, nil
 }
 
 // ConfigureManager writes the configuration of a manager, for commands that need no running manager.
-func (s *Site) ConfigureManager(name, store string) (path string, err error) {
+func (c *Cluster) ConfigureManager(name, store string) (path string, err error) {
 	control := map[string]any{"socket": name + ".sock"}
-	if s.opts.Page {
+	if c.opts.Page {
 		control["listen"], control["token_file"] = "127.0.0.1:0", "admin.token"
-		if err := os.WriteFile(filepath.Join(s.dir, "admin.token"), []byte(*s.token), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(c.dir, "admin.token"), []byte(*c.token), 0o600); err != nil {
 			return "", err
 		}
 	}
-	file := s.common(map[string]any{"control": control})
+	file := c.common(map[string]any{"control": control})
 	if store == InEtcd {
 		var endpoints []string
-		for _, m := range s.etcd {
+		for _, m := range c.etcd {
 			endpoints = append(endpoints, m.Client)
 		}
 		file["etcd"] = map[string]any{"endpoints": endpoints, "prefix": "/shearpin"}
 	} else {
 		file["store"] = store
 	}
-	maps.Copy(file, s.opts.Manager)
+	maps.Copy(file, c.opts.Manager)
 	var nodes []map[string]any
-	for _, n := range s.nodes {
+	for _, n := range c.nodes {
 		node := map[string]any{"name": n.Member.Name, "addr": n.Member.Addr}
 		if n.Agent != nil {
 			node["agent"] = n.Member.Agent
@@ -285,44 +285,44 @@ func (s *Site) ConfigureManager(name, store string) (path string, err error) {
 		nodes = append(nodes, node)
 	}
 	file["nodes"] = nodes
-	if s.opts.Agents {
-		trust, err := s.trust("manager-"+name, transport.Pairs{Managers: []string{name}})
+	if c.opts.Agents {
+		trust, err := c.trust("manager-"+name, transport.Pairs{Managers: []string{name}})
 		if err != nil {
 			return "", err
 		}
 		file["peer_tls"] = trust
 	}
-	return s.write(name+".yaml", file)
+	return c.write(name+".yaml", file)
 }
 
 // certificateLifetime is how long the certificates are valid.
 const certificateLifetime = 30 * 24 * time.Hour
 
 // trust makes the certificates of a manager or an agent, and returns the part of its configuration that names them.
-func (s *Site) trust(pair string, pairs transport.Pairs) (map[string]any, error) {
+func (c *Cluster) trust(pair string, pairs transport.Pairs) (map[string]any, error) {
 	pairs.Valid = certificateLifetime
-	_, err := transport.Issue(s.dir, pairs)
+	_, err := transport.Issue(c.dir, pairs)
 	return map[string]any{"ca": "ca.pem", "certificate": pair + ".pem", "key": pair + ".key"}, err
 }
 
 // common adds the settings that managers and agents share.
-func (s *Site) common(file map[string]any) map[string]any {
+func (c *Cluster) common(file map[string]any) map[string]any {
 	file["log"] = map[string]any{"format": config.FormatJSON}
-	if s.opts.Debug {
+	if c.opts.Debug {
 		file["log"] = map[string]any{"format": config.FormatJSON, "level": "debug"}
 	}
-	if login := s.opts.Credentials; login != nil {
+	if login := c.opts.Credentials; login != nil {
 		file["credentials"] = map[string]any{"user": login.User, "password_env": passwordVariable}
 	}
 	return file
 }
 
 // write writes a configuration. JSON is YAML too.
-func (s *Site) write(name string, file map[string]any) (path string, err error) {
+func (c *Cluster) write(name string, file map[string]any) (path string, err error) {
 	text, err := json.Marshal(file)
 	if err != nil {
 		return "", err
 	}
-	path = filepath.Join(s.dir, name)
+	path = filepath.Join(c.dir, name)
 	return path, os.WriteFile(path, text, 0o600)
 }

@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// door is Proto.Actor's handle on one incarnation. PIDs cache it even after it has left the registry, so it must also handle messages for a dead process.
-type door struct {
+// adapter is Proto.Actor's handle on one incarnation. PIDs cache it even after it has left the registry, so it must also handle messages for a dead process.
+type adapter struct {
 	*bridge
 	process *PID
 	at      node[watcher]
@@ -25,14 +25,14 @@ func (w watching) equal(other watching) bool {
 }
 
 // SendUserMessage implements actor.Process.
-func (d *door) SendUserMessage(to *actor.PID, message any) {
-	if !d.deliver(to, message) {
-		d.actors.DeadLetter.SendUserMessage(to, message)
+func (a *adapter) SendUserMessage(to *actor.PID, message any) {
+	if !a.deliver(to, message) {
+		a.actors.DeadLetter.SendUserMessage(to, message)
 	}
 }
 
-func (d *door) deliver(to *actor.PID, message any) (alive bool) {
-	p := d.process
+func (a *adapter) deliver(to *actor.PID, message any) (alive bool) {
+	p := a.process
 	_, msg, sender := actor.UnwrapEnvelope(message)
 	_, poison := msg.(*actor.PoisonPill)
 	_, touch := msg.(*actor.Touch)
@@ -43,19 +43,19 @@ func (d *door) deliver(to *actor.PID, message any) (alive bool) {
 		p.foreign.send(message)
 	case p.foreign != nil:
 		p.foreign.backlog.Add(1)
-		return d.post(&letter{to: to, message: message})
+		return a.post(&letter{to: to, message: message})
 	case poison:
 		p.post(ours, &stopOrder{Shutdown})
 	case touch && sender != nil:
-		d.answer(sender, &actor.Touched{Who: to})
+		a.answer(sender, &actor.Touched{Who: to})
 	case sender == nil:
-		return d.post(&letter{to: to, message: message})
+		return a.post(&letter{to: to, message: message})
 	default:
 		r := &request{call: call{callee: p, msg: msg}, respond: new(func(value any, err error) {
 			if err != nil {
 				value = err
 			}
-			d.answer(sender, value)
+			a.answer(sender, value)
 		})}
 		r.call.request = r
 		if !p.watch(&r.at, &r.call) {
@@ -78,7 +78,7 @@ type letter struct {
 
 func (l *letter) info() any { return actor.UnwrapEnvelopeMessage(l.message) }
 
-func (l *letter) down(_ *PID, reason error) {
+func (l *letter) handleDown(_ *PID, reason error) {
 	_, msg, sender := actor.UnwrapEnvelope(l.message)
 	if _, poison := msg.(*actor.PoisonPill); !poison && !l.delivered {
 		l.bridge.deadLetter(l.to, msg) // omit the sender, or it would get a second answer
@@ -90,20 +90,20 @@ func (l *letter) down(_ *PID, reason error) {
 }
 
 // post puts a letter into the mailbox of the process, unless that is dead.
-func (d *door) post(l *letter) (alive bool) {
-	l.bridge = d.bridge
-	if !d.process.watch(&l.at, l) {
+func (a *adapter) post(l *letter) (alive bool) {
+	l.bridge = a.bridge
+	if !a.process.watch(&l.at, l) {
 		return false
 	}
-	d.process.post(ours, l)
+	a.process.post(ours, l)
 	return true
 }
 
-// bounce turns a message for a stopped actor into a dead letter, as soon as the exit reason is known.
-func (d *door) bounce(l *letter) {
-	l.bridge = d.bridge
-	if !d.process.watch(&l.at, l) {
-		l.down(d.process, d.process.Reason())
+// toDeadLetters turns a message for a stopped actor into a dead letter, as soon as the exit reason is known.
+func (a *adapter) toDeadLetters(l *letter) {
+	l.bridge = a.bridge
+	if !a.process.watch(&l.at, l) {
+		l.handleDown(a.process, a.process.Reason())
 	}
 }
 
@@ -116,65 +116,65 @@ func (b *bridge) answer(to *actor.PID, value any) {
 
 // respond sends the answer to a request. Only protocol buffers can go to another machine, so an error goes there as its text.
 func respond(system *actor.ActorSystem, to *actor.PID, value any) {
-	if err, failed := value.(error); failed && !local(system, to) {
+	if err, failed := value.(error); failed && !isLocal(system, to) {
 		value = wrapperspb.String(err.Error())
 	}
 	process, _ := system.ProcessRegistry.Get(to)
 	process.SendUserMessage(to, &actor.MessageEnvelope{Message: value}) // wrap it, because a mailbox treats nil as an empty queue
 }
 
-// local reports whether pid belongs to this system, even if pid was created before remoting was enabled.
-func local(system *actor.ActorSystem, pid *actor.PID) bool {
+// isLocal reports whether pid belongs to this system, even if pid was created before remoting was enabled.
+func isLocal(system *actor.ActorSystem, pid *actor.PID) bool {
 	return pid.Address == system.Address() || pid.Address == "nonhost"
 }
 
 // SendSystemMessage implements actor.Process.
-func (d *door) SendSystemMessage(to *actor.PID, message any) {
+func (a *adapter) SendSystemMessage(to *actor.PID, message any) {
 	switch m := message.(type) {
 	case *actor.Watch:
-		if w := (watching{m.Watcher, to}); !d.watch(w) {
-			d.tell(w)
+		if w := (watching{m.Watcher, to}); !a.watch(w) {
+			a.tell(w)
 		}
 	case *actor.Unwatch:
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if d.doors[d.process] == d {
-			d.watchers = slices.DeleteFunc(d.watchers, watching{m.Watcher, to}.equal)
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if a.adapters[a.process] == a {
+			a.watchers = slices.DeleteFunc(a.watchers, watching{m.Watcher, to}.equal)
 		}
 	case *actor.Stop: // from another machine, or from a supervision strategy
-		d.Stop(to)
+		a.Stop(to)
 	default:
-		d.actors.DeadLetter.SendSystemMessage(to, message)
+		a.actors.DeadLetter.SendSystemMessage(to, message)
 	}
 }
 
-// watch adds a watcher, or reports false if the door has been withdrawn. As in Proto.Actor, watching twice is the same as once.
-func (d *door) watch(w watching) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	open := d.doors[d.process] == d
-	if open && !slices.ContainsFunc(d.watchers, w.equal) {
-		d.watchers = append(d.watchers, w)
+// watch adds a watcher, or reports false if the adapter has been withdrawn. As in Proto.Actor, watching twice is the same as once.
+func (a *adapter) watch(w watching) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	open := a.adapters[a.process] == a
+	if open && !slices.ContainsFunc(a.watchers, w.equal) {
+		a.watchers = append(a.watchers, w)
 	}
 	return open
 }
 
-func (d *door) tell(w watching) {
-	d.answers.force(func() { d.bridge.process(w.watcher).SendSystemMessage(w.watcher, &actor.Terminated{Who: w.watched}) })
+func (a *adapter) tell(w watching) {
+	a.answers.force(func() { a.bridge.process(w.watcher).SendSystemMessage(w.watcher, &actor.Terminated{Who: w.watched}) })
 }
 
-func (d *door) down(_ *PID, reason error) {
-	if !d.withdraw(d, reason) { // a withdrawn door never changes, so the rest needs no lock
+func (a *adapter) handleDown(_ *PID, reason error) {
+	if !a.withdraw(a, reason) { // a withdrawn adapter never changes, so the rest needs no lock
 		return
 	}
-	for _, w := range d.watchers {
-		d.tell(w)
+	for _, w := range a.watchers {
+		a.tell(w)
 	}
 }
 
 // Stop implements actor.Process.
-func (d *door) Stop(to *actor.PID) {
-	p := d.process
+func (a *adapter) Stop(to *actor.PID) {
+	p := a.process
 	if p.foreign != nil && p.Alive() && p.foreign.backlog.Load() == 0 {
 		p.foreign.halt(Shutdown)
 		return
@@ -187,7 +187,7 @@ func (d *door) Stop(to *actor.PID) {
 	}
 	p.mu.Unlock()
 	if !alive {
-		d.actors.DeadLetter.Stop(to)
+		a.actors.DeadLetter.Stop(to)
 	}
 }
 
@@ -201,7 +201,7 @@ func (p *PID) halt() error {
 		p.foreign.halt(Shutdown)
 		return nil
 	}
-	return p.told(Shutdown)
+	return p.handleStopRequest(Shutdown)
 }
 
 // alias is a registered name. It leads to whichever incarnation has the name now, like the name of an actor that was spawned again.
@@ -214,7 +214,7 @@ func (a alias) current() actor.Process {
 	holder := a.sys.Whereis(a.name)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if d := a.doors[holder]; d != nil {
+	if d := a.adapters[holder]; d != nil {
 		return d
 	}
 	for _, d := range a.names[a.name] {

@@ -20,11 +20,11 @@ func TestTheFolderMayBeRelative(t *testing.T) {
 	t.Chdir(t.TempDir())
 	require.NoError(t, os.Mkdir("tmp", 0o700))
 	t.Setenv("TMPDIR", "tmp")
-	site, err := processes.New(processes.Options{})
+	deployment, err := processes.New(processes.Options{})
 	require.NoError(t, err)
-	assert.True(t, filepath.IsAbs(site.Dir()), site.Dir())
-	require.NoError(t, site.Close())
-	assert.NoDirExists(t, site.Dir())
+	assert.True(t, filepath.IsAbs(deployment.Dir()), deployment.Dir())
+	require.NoError(t, deployment.Close())
+	assert.NoDirExists(t, deployment.Dir())
 }
 
 func TestAFolderTooLongForASocketIsRefused(t *testing.T) {

@@ -51,38 +51,38 @@ func IgnoreNotFound(err error) error {
 	return err
 }
 
-// Kept is a small document in the store, with a copy in memory. Its methods may be called from any goroutine.
-type Kept[T any] struct {
+// Cached is a small document in the store, with a copy in memory. Its methods may be called from any goroutine.
+type Cached[T any] struct {
 	store store.Store
 	key   string
 	last  atomic.Pointer[T]
 }
 
 // Keep returns a handle for the document stored under key.
-func Keep[T any](s store.Store, key string) *Kept[T] { return &Kept[T]{store: s, key: key} }
+func Keep[T any](s store.Store, key string) *Cached[T] { return &Cached[T]{store: s, key: key} }
 
 // Last returns the document, nil if there is none.
-func (k *Kept[T]) Last() *T { return k.last.Load() }
+func (c *Cached[T]) Last() *T { return c.last.Load() }
 
 // Load reads the document from the store.
-func (k *Kept[T]) Load(ctx context.Context) error {
+func (c *Cached[T]) Load(ctx context.Context) error {
 	var stored T
-	_, err := ReadJSON(ctx, k.store, k.key, &stored)
+	_, err := ReadJSON(ctx, c.store, c.key, &stored)
 	if err == nil {
-		k.last.Store(&stored)
+		c.last.Store(&stored)
 	}
 	return IgnoreNotFound(err)
 }
 
 // Save replaces the document.
-func (k *Kept[T]) Save(ctx context.Context, next T) error {
+func (c *Cached[T]) Save(ctx context.Context, next T) error {
 	for {
-		err := ReplaceJSON(ctx, k.store, k.key, next)
+		err := ReplaceJSON(ctx, c.store, c.key, next)
 		if errors.Is(err, store.ErrConflict) {
 			continue
 		}
 		if err == nil {
-			k.last.Store(&next)
+			c.last.Store(&next)
 		}
 		return err
 	}
@@ -90,7 +90,7 @@ func (k *Kept[T]) Save(ctx context.Context, next T) error {
 
 // MaintenanceWindow keeps the maintenance window. An expired window is erased, so that a manager with a slower clock doesn't reopen it.
 type MaintenanceWindow struct {
-	kept   *Kept[cluster.Maintenance]
+	kept   *Cached[cluster.Maintenance]
 	saving sync.Mutex
 }
 

@@ -1,0 +1,369 @@
+package nodes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/shearpin/shearpin/dcp/kv"
+	"github.com/shearpin/shearpin/dcp/mcbp"
+	"github.com/shearpin/shearpin/rebalance/cluster"
+	"github.com/shearpin/shearpin/rebalance/internal/catalog"
+	"github.com/shearpin/shearpin/rebalance/internal/enginecmd"
+	"github.com/shearpin/shearpin/rebalance/internal/engineconn"
+	"github.com/shearpin/shearpin/rebalance/internal/erase"
+	"github.com/shearpin/shearpin/rebalance/internal/publish"
+	"github.com/shearpin/shearpin/rebalance/internal/settings"
+	"github.com/shearpin/shearpin/rebalance/internal/util/lists"
+	"github.com/shearpin/shearpin/rebalance/internal/workercmd"
+	"github.com/shearpin/shearpin/rebalance/store"
+)
+
+// A manager may be started with an outdated copy of its store. With the old map it would create second active copies, and clients would not
+// notice, because they have a newer map. So before it changes a bucket, it asks the nodes for their last published map. Engines lose it in
+// a restart. If no node has a map, the active copies show where the vbuckets are.
+
+// Staleness finds out whether the nodes have something newer than the store. Its methods may be called from any goroutine.
+type Staleness struct {
+	members *catalog.Members
+	buckets *store.Buckets
+	guard   *Guard
+	creator *Creator
+	eraser  *erase.Eraser
+	send    enginecmd.Send
+	limits  *cluster.Limits
+	log     *slog.Logger
+
+	// Generation is the store's generation.
+	Generation atomic.Uint64
+
+	mu    sync.Mutex
+	known map[string]*bucketStaleness
+
+	// ours has a bucketOn for each node that was checked for another bucket with the same name, and has stayed connected since.
+	ours sync.Map
+	// opened has a bucketOn for each bucket that was created only to inspect its copies, if that inspection was interrupted.
+	opened sync.Map
+}
+
+// bucketStaleness summarises the nodes' answers about one bucket.
+type bucketStaleness struct {
+	// answered has the nodes that have reported nothing newer than the store. compared means that one of them has a map, or that the copies match the store.
+	answered map[string]bool
+	compared bool
+	hold     error
+	// rival means that another manager replicates the bucket, and may change its map.
+	rival bool
+}
+
+// PublishedOn returns the map of a bucket that a node gives to clients, a zero one if it has none.
+func (s *Staleness) PublishedOn(ctx context.Context, node, bucket string) (publish.Published, error) {
+	return workercmd.WithTimeout(ctx, IdentifyTimeout, func(ctx context.Context) (publish.Published, error) {
+		text, err := enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadMap{})
+		if errors.Is(err, mcbp.StatusKeyNotFound) || engineconn.WithoutBucket(err) {
+			return publish.Published{}, nil
+		}
+		return publish.Parse(text, bucket), err
+	})
+}
+
+// CopiesOn returns the copies of a bucket that a node has.
+func (s *Staleness) CopiesOn(ctx context.Context, node, bucket string) (map[uint16]kv.VBucketInfo, error) {
+	return enginecmd.Ask(ctx, s.send, s.limits.Query, node, bucket, enginecmd.ReadCopies{Items: true})
+}
+
+// fact returns why a bucket must not be changed, as far as is known. Before a node gets our map, it must have reported its own.
+func (s *Staleness) fact(bucket, node string, getsMap bool) fact {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	staleness := s.known[bucket]
+	return fact{err: staleness.problem(), asked: staleness != nil && (!getsMap || staleness.answered[node])}
+}
+
+// ask is [Staleness.Check], but also fails if the copies have not been compared yet.
+func (s *Staleness) ask(ctx context.Context, bucket string) error {
+	if err := s.Check(ctx, bucket); err != nil {
+		return err
+	}
+	return s.fact(bucket, "", false).err
+}
+
+// ErrNotCompared holds a bucket until the janitor has compared the copies, because no node has a map. If an outdated map were published
+// before that, it would count as the newest.
+var ErrNotCompared = errors.New("the bucket's nodes have no map, and the manager has not yet checked its stored map against the nodes' active vbuckets")
+
+// ErrNobodyAnswered holds a bucket until one of its nodes has reported which map it has.
+var ErrNobodyAnswered = errors.New("none of the bucket's nodes has answered yet, and they may have a newer map")
+
+// Check asks the nodes that have not answered yet which map they have, and returns why the bucket must not be changed.
+func (s *Staleness) Check(ctx context.Context, bucket string) error {
+	staleness, before := s.snapshot(bucket)
+	var ask []string
+	for _, node := range settings.NamesOf(s.members.All()) {
+		if !staleness.answered[node] && s.guard.Problem(Look, bucket, node) == nil {
+			ask = append(ask, node)
+		}
+	}
+	answers, _ := engineconn.OnNodes(ask, "asking for the map", func(node string) (publish.Published, error) { return s.PublishedOn(ctx, node, bucket) })
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	stored, err := s.readStored(ctx, bucket) // after the answers, so that a map published meanwhile does not look newer
+	if err != nil {
+		return err
+	}
+	for node, m := range answers {
+		if m.UUID != stored.uuid && (m.Standalone || s.eraser.Check(bucket, node) != nil) {
+			answers[node] = publish.Published{} // not ours: the node lost our map in a restart, or never had it
+		}
+	}
+	staleness.judge(stored, ask, answers, before)
+	if staleness.hold == nil && stored.restored && staleness.compared {
+		if err := s.buckets.Confirm(ctx, bucket); err != nil {
+			return err
+		}
+	}
+	hold := staleness.hold // read before add, after which other goroutines may change age
+	s.add(bucket, staleness)
+	return hold
+}
+
+// snapshot returns a copy of what is known about a bucket, without the last verdict. If that verdict was that a node has newer state, it is returned in
+// before, and that node must be asked again.
+func (s *Staleness) snapshot(bucket string) (staleness *bucketStaleness, before *cluster.StoreOlderError) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	staleness = &bucketStaleness{answered: map[string]bool{}}
+	if known := s.known[bucket]; known != nil {
+		staleness.compared, staleness.rival = known.compared, known.rival
+		maps.Copy(staleness.answered, known.answered)
+		if errors.As(known.hold, &before) {
+			delete(staleness.answered, before.Node)
+		}
+	}
+	return staleness, before
+}
+
+// readStored returns what the store knows about a bucket's map.
+func (s *Staleness) readStored(ctx context.Context, bucket string) (stored storedMap, err error) {
+	doc, err := s.buckets.Get(ctx, bucket)
+	if err != nil {
+		return stored, err
+	}
+	copied, err := s.buckets.Copied(ctx)
+	stored = storedMap{bucket: bucket, uuid: doc.UUID, generation: s.Generation.Load()}
+	if stored.version, stored.restored = copied[bucket]; !stored.restored {
+		stored.version = store.Version{Generation: stored.generation, Revision: doc.Revision}
+	}
+	return stored, err
+}
+
+// add stores the result of a check, merged with those of concurrent checks.
+func (s *Staleness) add(bucket string, staleness *bucketStaleness) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if known := s.known[bucket]; known != nil {
+		staleness.compared = staleness.compared || known.compared
+		maps.Copy(staleness.answered, known.answered)
+	}
+	s.known[bucket] = staleness
+}
+
+// Trust records that nodes have nothing newer than the store, and that their copies match it.
+func (s *Staleness) Trust(bucket string, nodes ...string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	staleness := &bucketStaleness{answered: map[string]bool{}, compared: true}
+	for _, node := range nodes {
+		staleness.answered[node] = true
+	}
+	s.known[bucket] = staleness
+}
+
+// problem returns why the bucket must not be changed, as far as is known.
+func (s *bucketStaleness) problem() error {
+	switch {
+	case s == nil:
+		return nil
+	case s.hold == nil && !s.compared:
+		return ErrNotCompared
+	default:
+		return s.hold
+	}
+}
+
+// Compare searches for active copies on nodes where neither the map nor the last target has the vbucket, if no node has a map. It runs once,
+// before the janitor's first decision.
+//
+// It checks for engines with swapped addresses every time, because any restart can swap them.
+func (s *Staleness) Compare(ctx context.Context, doc store.BucketDoc, answers map[string]workercmd.Copies) error {
+	if hold := checkSwappedAddresses(doc, s.members.All(), answers); hold != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if staleness := s.known[doc.Name]; staleness != nil {
+			staleness.hold = hold
+		}
+		return hold
+	}
+	if err := s.fact(doc.Name, "", false).err; !errors.Is(err, ErrNotCompared) {
+		return err
+	}
+	active, err := s.activeElsewhere(ctx, doc)
+	if err != nil {
+		return err
+	}
+	for node, answer := range answers {
+		active[node] = map[uint16]uint64{}
+		for vb, vbCopy := range answer.Copies {
+			if vbCopy.State == mcbp.VBucketActive {
+				active[node][vb] = vbCopy.HighSeqno
+			}
+		}
+	}
+	hold := strayActive(doc, active)
+	if hold == nil {
+		if err := s.buckets.Confirm(ctx, doc.Name); err != nil {
+			return err
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	staleness := s.known[doc.Name] // it may have been replaced meanwhile
+	if staleness == nil {
+		return hold // the bucket was deleted
+	}
+	staleness.hold = cmp.Or(staleness.hold, hold)
+	staleness.compared = hold == nil // from now on, only we change the copies
+	return staleness.hold
+}
+
+// activeElsewhere returns the high seqnos of active copies on members that are not servers of the bucket, by node: they may have become
+// servers after the store was copied. An engine only shows the files of buckets that it has, so this creates the bucket there, and deletes
+// it again if there are no copies.
+func (s *Staleness) activeElsewhere(ctx context.Context, doc store.BucketDoc) (map[string]map[uint16]uint64, error) {
+	config, err := s.creator.Config(ctx, doc.Name)
+	if err != nil {
+		return nil, err
+	}
+	others := lists.Exclude(settings.NamesOf(s.members.Active()), doc.Servers...)
+	active, err := engineconn.OnNodes(others, "looking for copies", func(node string) (map[uint16]uint64, error) {
+		copies, err := s.copiesLeftOn(ctx, node, config)
+		found := map[uint16]uint64{}
+		for vb, info := range copies {
+			if info.State == mcbp.VBucketActive {
+				found[vb] = info.HighSeqno
+			}
+		}
+		return found, err
+	})
+	if err != nil { // don't wait for the node: it may be permanently gone
+		s.log.With("part", "janitor", "bucket", doc.Name).Warn("copies_not_compared", "err", err)
+	}
+	return active, nil
+}
+
+// copiesLeftOn returns the copies of a bucket that are left on a node that is not one of its servers. It has to open the bucket to see them, and deletes
+// it again if there are none. If that is interrupted, the next call deletes it.
+func (s *Staleness) copiesLeftOn(ctx context.Context, node string, config cluster.BucketConfig) (map[uint16]kv.VBucketInfo, error) {
+	at := bucketOn{config.Name, node}
+	made, err := workercmd.WithTimeout(ctx, s.limits.Ready, func(ctx context.Context) (bool, error) { return s.creator.createOn(ctx, node, config) })
+	_, opened := s.opened.Load(at)
+	made = made || opened
+	defer func() {
+		if made && ctx.Err() != nil {
+			s.opened.Store(at, true)
+		} else {
+			s.opened.Delete(at)
+		}
+	}()
+	if err != nil {
+		return nil, err
+	}
+	copies, err := s.CopiesOn(ctx, node, config.Name)
+	if err == nil && made && len(copies) == 0 {
+		s.creator.logLeftover(config.Name, s.creator.deleteEmpty(ctx, config.Name, node))
+	}
+	return copies, err
+}
+
+// RefuseStrangers returns a *[cluster.SeparateBucketsError] if a restarted node has served a stranger: a new bucket with the same name. This
+// happens when a node without a disk is restarted without a manager: its new copies are active, and clients with an old map write to them
+// at once. These copies must not overwrite the replicas of the original bucket. If the new bucket has no documents, it is adopted.
+func (s *Staleness) RefuseStrangers(ctx context.Context, doc store.BucketDoc, nodes ...string) error {
+	if len(doc.Servers) < 2 {
+		return nil // there are no replicas to protect
+	}
+	answers, _ := engineconn.OnNodes(nodes, "asking for the map", func(node string) (publish.Published, error) { return s.PublishedOn(ctx, node, doc.Name) })
+	for _, node := range slices.Sorted(maps.Keys(answers)) {
+		if m := answers[node]; !m.Standalone || m.UUID == doc.UUID {
+			continue
+		}
+		if err := s.creator.CreateAgain(ctx, doc.Name, node); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// refuseStranger is like RefuseStrangers, for a node that is about to get a map. It only repeats the check if the node was disconnected.
+func (s *Staleness) refuseStranger(ctx context.Context, at bucketOn) error {
+	if _, known := s.ours.LoadOrStore(at, true); known { // stored before asking, so that losing the connection in the meantime resets it
+		return nil
+	}
+	doc, err := s.buckets.Get(ctx, at.bucket)
+	if err == nil {
+		err = s.RefuseStrangers(ctx, doc, at.node)
+	}
+	if err != nil {
+		s.handleDisconnect(at)
+	}
+	return err
+}
+
+// forget drops the state of a bucket that has been deleted.
+func (s *Staleness) forget(bucket string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.known, bucket)
+	for _, set := range []*sync.Map{&s.ours, &s.opened} {
+		for at := range set.Range {
+			if at.(bucketOn).bucket == bucket {
+				set.Delete(at)
+			}
+		}
+	}
+}
+
+// Invalidate makes the next check ask all nodes again, because another manager may have changed the map.
+func (s *Staleness) Invalidate(bucket string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if known := s.known[bucket]; known != nil {
+		known.answered, known.rival = map[string]bool{}, true
+	}
+}
+
+// CheckForRival reads one server's map, and calls [Staleness.Invalidate] if it is newer than the store's. For a manager that keeps all its connections,
+// that is the only sign of a rival. Clusters with agents need no such check, because agents only obey one manager.
+func (s *Staleness) CheckForRival(ctx context.Context, doc store.BucketDoc) error {
+	if len(doc.Servers) == 0 || len(s.members.WithAgents()) > 0 {
+		return nil
+	}
+	published, err := s.PublishedOn(ctx, doc.Servers[0], doc.Name)
+	if err != nil {
+		return err
+	}
+	stored, err := s.readStored(ctx, doc.Name) // after the answer, so that a map published meanwhile does not look newer
+	if err == nil && published.UUID == stored.uuid && published.Version().Newer(stored.version) {
+		s.Invalidate(doc.Name)
+	}
+	return err
+}
+
+// handleDisconnect records that the connection to a node was lost: another engine may come back at its address.
+func (s *Staleness) handleDisconnect(at bucketOn) { s.ours.Delete(at) }
